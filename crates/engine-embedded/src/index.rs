@@ -62,6 +62,7 @@ impl Index {
         adapt: impl FnOnce(&mut Entry, &Entry),
     ) -> Option<Entry> {
         let (_, leaf) = self.leaves.range_mut::<[u8], _>(up_to(key)).next_back()?;
+        leaf.prefetch();
         self.payload.clear();
         match leaf.find(key) {
             Ok(at) => {
