@@ -1,4 +1,3 @@
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -6,6 +5,8 @@ use std::time::Duration;
 
 use base::{Clock, Shutdown};
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use prometheus_client::metrics::counter::Counter;
@@ -43,7 +44,8 @@ impl Drop for Counted {
 pub(super) struct ResponseBody {
     body: Body,
     counted: Counted,
-    stopping: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// In a set, which looks at it only when it was woken: a look takes a lock that all streams share.
+    stopping: Option<FuturesUnordered<BoxFuture<'static, ()>>>,
     /// The server has stopped, and the client has been told.
     stopped: bool,
 }
@@ -79,11 +81,8 @@ impl Counted {
     ) -> ResponseBody {
         self.code = code;
         let stopping = stopping.filter(|_| code.is_none());
-        let stopping = stopping.map(|stopping| {
-            let begun: Pin<Box<dyn Future<Output = ()> + Send>> =
-                Box::pin(async move { stopping.begun().await });
-            begun
-        });
+        let stopping = stopping
+            .map(|stopping| FuturesUnordered::from_iter([async move { stopping.begun().await }.boxed()]));
         ResponseBody { body, counted: self, stopping, stopped: false }
     }
 }
@@ -102,7 +101,7 @@ impl HttpBody for ResponseBody {
         // Before the body: a stream that always has more would never end otherwise. Messages are whole in a frame,
         // so that none is cut.
         if let Some(stopping) = &mut self.stopping
-            && stopping.as_mut().poll(context).is_ready()
+            && stopping.poll_next_unpin(context).is_ready()
         {
             self.stopped = true;
             self.counted.code = Some(EtcdError::Stopped.code());

@@ -1,12 +1,14 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use base::Clock;
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use model::{KeyRange, Revision};
 use prost::Message;
 use proto::etcdserverpb::watch_create_request::FilterType;
@@ -41,36 +43,30 @@ pub(super) struct Driver {
     /// What they take up of what the client may have.
     places: HashMap<WatchId, Watcher>,
     permits: Permits,
-    requests: Option<Streaming<WatchRequest>>,
-    /// A watch from now on, until it is certain what that is. What the client asks after it waits as well; events do not.
-    confirming: Option<(WatchCreateRequest, Confirmation)>,
     /// Responses that are ready to be sent: the fragments of one, or the answers to one request.
     outbound: VecDeque<WatchResponse>,
     /// Watchers that want large responses cut.
     fragmenting: HashSet<WatchId>,
-    /// The end of the server. Like the next field it stays from one wait to the next: to begin to wait takes locks that all
-    /// streams share, and there is a wait for each event of each stream.
-    stopping: Wait,
-    /// The time at which nobody has led for long, where the client wants to be told.
-    leaderless: Wait,
-    /// The time at which watchers that were told nothing are to be told how far they are.
-    tick: Wait,
+    /// All that it waits for beside events: the server's end, the want of a leader, the next tick, and what the client asks. Each is
+    /// looked at only when it has something to say: a look takes locks that many streams share, and each event would cost two.
+    waits: FuturesUnordered<BoxFuture<'static, Wake>>,
     ended: bool,
     /// How many watchers read history, as last counted.
     behind: usize,
 }
 
-type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
-type Confirmation = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
+type Requests = Box<Streaming<WatchRequest>>;
 
-/// What a stream waits for.
+/// What a stream waits for beside events.
 enum Wake {
-    Stopping,
-    Leaderless,
-    Request(Result<Option<WatchRequest>, Status>),
-    Confirmed(Result<(), Status>),
+    /// It has to end.
+    End(Status),
+    /// The client asks for something; what it asks next is read when that is done.
+    Request(WatchRequest, Requests),
+    /// The client has closed its side, and may go on listening.
+    NoMoreRequests,
+    /// Watchers that were told nothing are to be told how far they are.
     Tick,
-    Update(Result<Update, HistoryError>),
 }
 
 impl Driver {
@@ -83,17 +79,18 @@ impl Driver {
     ) -> Driver {
         backend.metrics.watch.streams.inc();
         let stopping = backend.stopping.clone();
+        let stopped = async move {
+            stopping.begun().await;
+            Wake::End(EtcdError::Stopped.into())
+        };
+        let request = next_request(backend.clone(), Box::new(requests));
         Driver {
-            stopping: Box::pin(async move { stopping.begun().await }),
-            leaderless: Box::pin(std::future::pending()),
-            tick: next_tick(&backend),
+            waits: FuturesUnordered::from_iter([stopped.boxed(), request.boxed(), next_tick(&backend)]),
             backend,
             session,
             caller,
             places: HashMap::new(),
             permits,
-            requests: Some(requests),
-            confirming: None,
             outbound: VecDeque::new(),
             fragmenting: HashSet::new(),
             ended: false,
@@ -103,12 +100,13 @@ impl Driver {
 
     /// Ends the stream when this becomes true.
     pub(super) fn end_without_leader(&mut self, mut leaderless: watch_channel::Receiver<bool>) {
-        self.leaderless = Box::pin(async move {
+        self.waits.push(Box::pin(async move {
             // Who would say so has gone: then the server stops.
             if leaderless.wait_for(|leaderless| *leaderless).await.is_err() {
                 std::future::pending::<()>().await;
             }
-        });
+            Wake::End(EtcdError::NoLeader.into())
+        }));
     }
 
     /// The next response, or the status with which the stream ends; `None` after that.
@@ -117,53 +115,30 @@ impl Driver {
             if let Some(response) = self.outbound.pop_front() {
                 return Some(Ok(response));
             }
-            match self.wake().await {
-                Wake::Stopping => return self.end(EtcdError::Stopped.into()),
-                Wake::Leaderless => return self.end(EtcdError::NoLeader.into()),
-                Wake::Request(Ok(Some(request))) => self.handle(request),
-                Wake::Confirmed(Err(status)) => return self.end(status),
-                Wake::Confirmed(Ok(())) => {
-                    if let Some((create, _)) = self.confirming.take() {
-                        self.create(create);
+            let update = with_room(self.session.next(), self.caller.as_deref(), self.backend.clock.as_ref());
+            tokio::select! {
+                // The end comes first, and what the client asks; what the store has to say waits for neither for long.
+                biased;
+                Some(wake) = self.waits.next() => match wake {
+                    Wake::End(status) => return self.end(status),
+                    Wake::Request(request, requests) => {
+                        self.handle(request);
+                        self.waits.push(next_request(self.backend.clone(), requests).boxed());
                     }
-                }
-                // A client may close its side and go on listening.
-                Wake::Request(Ok(None)) => self.requests = None,
-                Wake::Request(Err(status)) => {
-                    debug!(error = %status, "a watch stream broke");
-                    return self.end(status);
-                }
-                Wake::Tick => {
-                    self.session.tick();
-                    self.tick = next_tick(&self.backend);
-                }
-                Wake::Update(Ok(update)) => self.take(update),
-                Wake::Update(Err(error)) => return self.end(broken(&error)),
+                    Wake::NoMoreRequests => {}
+                    Wake::Tick => {
+                        self.session.tick();
+                        self.waits.push(next_tick(&self.backend));
+                    }
+                },
+                update = update => match update {
+                    Ok(update) => self.take(update),
+                    Err(error) => return self.end(broken(&error)),
+                },
             }
             self.count_behind();
         }
         None
-    }
-
-    async fn wake(&mut self) -> Wake {
-        let Driver { backend, session, caller, requests, confirming, stopping, leaderless, tick, .. } = self;
-        let request = async {
-            match (confirming, requests) {
-                (Some((_, confirming)), _) => Wake::Confirmed(confirming.await),
-                (None, Some(requests)) => Wake::Request(requests.message().await),
-                (None, None) => std::future::pending().await,
-            }
-        };
-        let update = with_room(session.next(), caller.as_deref(), backend.clock.as_ref());
-        // Stopping comes first, then what the client asks; what the store has to say waits for neither for long.
-        tokio::select! {
-            biased;
-            () = stopping => Wake::Stopping,
-            () = leaderless => Wake::Leaderless,
-            wake = request => wake,
-            () = tick => Wake::Tick,
-            update = update => Wake::Update(update),
-        }
     }
 
     fn end(&mut self, status: Status) -> Option<Result<WatchResponse, Status>> {
@@ -173,10 +148,6 @@ impl Driver {
 
     fn handle(&mut self, request: WatchRequest) {
         match request.request_union {
-            // Who watches from now on is told when that is: not below anything that was acknowledged before.
-            Some(RequestUnion::CreateRequest(create)) if create.start_revision == 0 => {
-                self.confirming = Some((create, confirmation(&self.backend)));
-            }
             Some(RequestUnion::CreateRequest(create)) => self.create(create),
             Some(RequestUnion::CancelRequest(cancel)) => {
                 let id = WatchId(cancel.watch_id);
@@ -311,32 +282,54 @@ async fn with_room<T>(next: impl Future<Output = T>, caller: Option<&Caller>, cl
     }
 }
 
+/// What the client asks next, once that can be done. Events do not wait for it.
+async fn next_request(backend: Arc<Backend>, mut requests: Requests) -> Wake {
+    let request = match requests.message().await {
+        Ok(Some(request)) => request,
+        Ok(None) => return Wake::NoMoreRequests,
+        Err(status) => {
+            debug!(error = %status, "a watch stream broke");
+            return Wake::End(status);
+        }
+    };
+    // Who watches from now on is told when that is: not below anything that was acknowledged before. In a box: else each idle stream
+    // would take room for it.
+    if let Some(RequestUnion::CreateRequest(WatchCreateRequest { start_revision: 0, .. })) =
+        request.request_union
+        && let Err(status) = Box::pin(confirm(&backend)).await
+    {
+        return Wake::End(status);
+    }
+    Wake::Request(request, requests)
+}
+
 /// Completes when it is certain what is the newest. Clients do not make a watch again that is refused, so it is tried for as long as
 /// any request may take. Then the stream has to end: clients make all its watches again, at another server if they know one.
-fn confirmation(backend: &Backend) -> Confirmation {
-    let (keys, clock) = (backend.store.keys.clone(), backend.clock.clone());
+async fn confirm(backend: &Backend) -> Result<(), Status> {
+    let (keys, clock) = (&backend.store.keys, &backend.clock);
     let late = clock.now() + backend.config.request_timeout;
-    Box::pin(async move {
-        while let Err(error) = keys.confirm().await {
-            if clock.now() >= late {
-                return Err(EtcdError::Timeout.into());
-            }
-            debug!(%error, "a watch from now on waits");
-            clock.sleep_until(clock.now() + CONFIRM_AGAIN_AFTER).await;
+    while let Err(error) = keys.confirm().await {
+        if clock.now() >= late {
+            return Err(EtcdError::Timeout.into());
         }
-        Ok(())
-    })
+        debug!(%error, "a watch from now on waits");
+        clock.sleep_until(clock.now() + CONFIRM_AGAIN_AFTER).await;
+    }
+    Ok(())
 }
 
 /// The next tick comes after the interval and up to a tenth at random on top, so that the streams do not all speak at once
 /// (as etcd does it).
-fn next_tick(backend: &Backend) -> Wait {
+fn next_tick(backend: &Backend) -> BoxFuture<'static, Wake> {
     let interval = backend.config.watch_progress_notify_interval;
     let tenth = u64::try_from(interval.as_nanos() / 10).unwrap_or(u64::MAX).max(1);
     let jitter = Duration::from_nanos(backend.random.next_u64() % tenth);
     let clock = backend.clock.clone();
     let time = clock.now() + interval + jitter;
-    Box::pin(async move { clock.sleep_until(time).await })
+    Box::pin(async move {
+        clock.sleep_until(time).await;
+        Wake::Tick
+    })
 }
 
 impl Drop for Driver {
