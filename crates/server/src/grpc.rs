@@ -1,7 +1,8 @@
 //! gRPC calls on their way to the services and back: found, limited, counted, and ended when the server stops.
 
 mod calls;
-mod last_held;
+mod direct;
+pub(crate) mod message;
 mod pieces;
 mod request_body;
 mod response_body;
@@ -20,12 +21,12 @@ use tracing::{Instrument, Span};
 use crate::backend::Backend;
 use crate::clients::{AnswerBytes, Caller, head_bytes};
 use crate::metrics::Metrics;
-use crate::peer::forward::{CARRY_OUT, OWN, TXN, is_endless};
+use crate::peer::forward::{CARRY_OUT, OWN, is_endless};
 use crate::peer::packed::ForMembers;
 use crate::peer::remote::MESSAGE_BYTES_MAX;
 use crate::peer::service::PeerService;
 use calls::{Calls, code_of};
-use last_held::LastHeld;
+use direct::is_direct;
 pub(crate) use pieces::{Offered, Pieces};
 pub(crate) use request_body::RequestBody;
 use response_body::Counted;
@@ -79,11 +80,8 @@ impl Grpc {
         };
         let received = metrics.grpc.received_bytes.clone();
         let message_bytes_max = self.calls.message_bytes_max();
-        let is_txn = path == TXN;
-        let request = request.map(|body| {
-            let body = RequestBody::new(body, message_bytes_max, received, call.clone());
-            if is_txn { Body::new(LastHeld::new(body.of_one_message())) } else { Body::new(body) }
-        });
+        let request =
+            read_along(request, |body| RequestBody::new(body, message_bytes_max, received, call.clone()));
         let change = method.is_change.then(|| metrics.change_begun());
         let response = answered(self.calls.carry_out(&method.service, request).instrument(span).await);
         if let Some(change) = change {
@@ -119,8 +117,7 @@ impl Grpc {
         let is_own = path.starts_with("/orlop.peer.v1.Peer/");
         let message_bytes_max = if is_of_many { MESSAGE_BYTES_MAX } else { self.calls.message_bytes_max() };
         let uncounted = prometheus_client::metrics::counter::Counter::default();
-        let request =
-            request.map(|body| Body::new(RequestBody::new(body, message_bytes_max, uncounted, None)));
+        let request = read_along(request, |body| RequestBody::new(body, message_bytes_max, uncounted, None));
         let response = match is_own {
             true => peer.call(request).await,
             false => self.calls.carry_out_for_member(request).await,
@@ -144,6 +141,16 @@ impl Grpc {
             None => Status::unimplemented(format!("malformed method name: {path:?}")),
         }
     }
+}
+
+/// The request with a body that keeps it within its limits.
+fn read_along<B>(request: Request<B>, limited: impl FnOnce(B) -> RequestBody<B>) -> Request<Body>
+where
+    B: HttpBody<Data = bytes::Bytes> + Send + Unpin + 'static,
+    B::Error: Into<tonic::codegen::StdError>,
+{
+    let is_direct = is_direct(request.uri().path());
+    request.map(|body| Body::new(if is_direct { limited(body).of_one_message() } else { limited(body) }))
 }
 
 /// Answers a call that the client has no room for.

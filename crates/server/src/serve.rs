@@ -351,4 +351,4 @@ fn tune(stream: &TcpStream) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

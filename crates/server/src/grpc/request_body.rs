@@ -7,10 +7,8 @@ use http_body::{Body, Frame, SizeHint};
 use prometheus_client::metrics::counter::Counter;
 use tonic::Status;
 
+use super::message::PREFIX_BYTES;
 use crate::clients::Call;
-
-/// A message's flag and length, before each message.
-const PREFIX_BYTES: usize = 5;
 
 /// The body of a gRPC request that reads along: it counts messages and refuses one that is too large at its first
 /// bytes, with the code and the text of Go's gRPC.

@@ -10,7 +10,6 @@ use proto::operator::checks_server::ChecksServer;
 use proto::operator::partitions_server::PartitionsServer;
 use proto::service::auth_server::AuthServer;
 use proto::service::cluster_server::ClusterServer;
-use proto::service::kv_server::KvServer;
 use proto::service::lease_server::LeaseServer;
 use proto::service::maintenance_server::MaintenanceServer;
 use proto::service::watch_server::WatchServer;
@@ -19,12 +18,12 @@ use tonic::codegen::Service;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
+use super::direct::DirectKv;
 use crate::backend::Backend;
 use crate::peer::forward::CarriesOut;
 use crate::rpc::auth::AuthService;
 use crate::rpc::check::ChecksService;
 use crate::rpc::cluster::ClusterService;
-use crate::rpc::kv::KvService;
 use crate::rpc::lease::LeaseService;
 use crate::rpc::maintenance::MaintenanceService;
 use crate::rpc::partitions::PartitionsService;
@@ -35,7 +34,7 @@ pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Result<Response<Body
 
 /// All of them.
 pub(super) struct Services {
-    kv: KvServer<KvService>,
+    kv: DirectKv,
     watch: WatchServer<WatchService>,
     lease: LeaseServer<LeaseService>,
     maintenance: MaintenanceServer<MaintenanceService>,
@@ -52,7 +51,7 @@ impl Services {
         // Messages are limited by their bodies, with the error that Go's gRPC has for it.
         let unlimited = usize::MAX;
         Services {
-            kv: KvServer::new(KvService(backend.clone())).max_decoding_message_size(unlimited),
+            kv: DirectKv::new(backend),
             watch: WatchServer::new(WatchService::new(backend.clone())).max_decoding_message_size(unlimited),
             lease: LeaseServer::new(LeaseService(backend.clone())).max_decoding_message_size(unlimited),
             maintenance: MaintenanceServer::new(MaintenanceService(backend.clone()))
@@ -68,9 +67,9 @@ impl Services {
     }
 
     /// Answers a call of a service.
-    pub(super) fn call(&self, service: &str, request: Request<Body>) -> Answering<'static> {
+    pub(super) fn call(&self, service: &str, request: Request<Body>) -> Answering<'_> {
         match service {
-            "etcdserverpb.KV" => self.kv.clone().call(request),
+            "etcdserverpb.KV" => self.kv.call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
             "etcdserverpb.Lease" => self.lease.clone().call(request),
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),

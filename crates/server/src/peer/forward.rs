@@ -26,6 +26,7 @@ use tracing::{debug, warn};
 
 use super::{Connection, Peers, Route, answers, caller, packed};
 use crate::error::EtcdError;
+use crate::grpc::message::{PREFIX_BYTES, gathered, whole_answer};
 use crate::trace;
 use passed::Passed;
 use tries::Tries;
@@ -49,8 +50,8 @@ const FORWARDED: [&str; 14] = [
     MOVE,
 ];
 /// Changes keys, which may have an owner of their own.
-const PUT: &str = "/etcdserverpb.KV/Put";
-const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 /// A stream between members on which partitions are assigned.
 pub(crate) const OWN: &str = "/orlop.peer.v1.Peer/Own";
@@ -189,8 +190,7 @@ impl Forwarding<'_> {
     /// The whole body of a call with one message, so that it can be sent again. The client may take its time, as it may with
     /// a server that leads.
     async fn buffered(&self, body: Body) -> Result<Bytes, Status> {
-        let body = Limited::new(body, self.body_bytes_max).collect().await;
-        Ok(body.map_err(status_of)?.to_bytes())
+        gathered(Limited::new(body, self.body_bytes_max)).await.map_err(status_of)
     }
 
     async fn send_buffered(&self, request: Request<Body>) -> Result<Forwarded, Status> {
@@ -313,7 +313,7 @@ impl Forwarding<'_> {
         // All of it at once, however fast the client takes it: what is left on the connection holds others up there.
         let body = body.collect().await.map_err(|error| Unsent::Perhaps(error.to_string()))?;
         let trailers = body.trailers().cloned().unwrap_or_default();
-        let body = packed::whole(body.to_bytes(), trailers);
+        let body = whole_answer(body.to_bytes(), trailers);
         Ok(without_connection(Response::from_parts(head, body)))
     }
 
@@ -449,7 +449,6 @@ fn time_limit(headers: &HeaderMap) -> Option<Duration> {
 
 /// Where the body of one message is too large to be one.
 pub(crate) const fn body_bytes_max(message_bytes_max: usize) -> usize {
-    const PREFIX_BYTES: usize = 5;
     message_bytes_max.saturating_add(PREFIX_BYTES)
 }
 

@@ -8,7 +8,6 @@ mod exchange;
 mod sending;
 pub(super) mod serving;
 
-pub(super) use exchange::whole;
 pub(crate) use sending::Packing;
 pub(super) use sending::{Queue, open};
 pub(crate) use serving::ForMembers;

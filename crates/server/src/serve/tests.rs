@@ -61,7 +61,7 @@ impl AsyncWrite for Counting {
     }
 }
 
-async fn server(clock: ManualClock) -> Server {
+pub(crate) async fn server(clock: ManualClock) -> Server {
     let (clock, random) = (Arc::new(clock), Arc::new(SeededRandom::new(7)));
     let (engine, supervisor) = (Arc::new(MemoryEngine::new()), Supervisor::new(Shutdown::new()));
     let world = World {

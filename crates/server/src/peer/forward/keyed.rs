@@ -1,12 +1,13 @@
 //! Which partition a call is about.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use model::{Op, Txn};
 use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest, request_op};
 
 use super::{DELETE_RANGE, Forwarding, PUT, TXN};
 use crate::convert::from_proto;
+use crate::grpc::message::message_of;
 
 /// So many values may be in an answer that others wait behind: Kubernetes' transactions have one or two.
 const FEW_VALUES: usize = 8;
@@ -60,16 +61,6 @@ fn values_of_delete(delete: &DeleteRangeRequest) -> Option<usize> {
     (delete.range_end.is_empty() || !delete.prev_kv).then_some(1)
 }
 
-/// The one message of a body, by gRPC's framing; `None` when it is compressed, or something else is wrong with it.
-fn message_of(mut body: Bytes) -> Option<Bytes> {
-    const PREFIX_BYTES: usize = 5;
-    if body.len() < PREFIX_BYTES {
-        return None;
-    }
-    let (compressed, length) = (body.get_u8(), body.get_u32());
-    (compressed == 0 && u32::try_from(body.len()) == Ok(length)).then_some(body)
-}
-
 #[cfg(test)]
 mod tests {
     use proto::etcdserverpb::{RangeRequest, RequestOp};
@@ -110,15 +101,5 @@ mod tests {
         );
         assert!(!brings_little(DELETE_RANGE, &delete(b"b", true)));
         assert!(brings_little(PUT, &Bytes::new()) && !brings_little(TXN, &Bytes::from_static(b"x")));
-    }
-
-    #[test]
-    fn a_message_is_found_in_its_frame() {
-        let framed = |bytes: &'static [u8]| message_of(Bytes::from_static(bytes));
-        assert_eq!(framed(b"\0\0\0\0\x02ab"), Some(Bytes::from_static(b"ab")));
-        assert_eq!(framed(b"\0\0\0\0\0"), Some(Bytes::new()));
-        for wrong in [&b"\x01\0\0\0\x02ab"[..], b"\0\0\0\0\x03ab", b"\0\0\0\0\x01ab", b"\0\0", b""] {
-            assert_eq!(framed(wrong), None, "{wrong:?}");
-        }
     }
 }

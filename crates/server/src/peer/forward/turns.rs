@@ -6,6 +6,8 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::grpc::message::PREFIX_BYTES;
+
 /// The messages of such streams have a few bytes: a client that sends a larger one does not get to fill the memory.
 const LARGEST_MESSAGE: usize = 64 << 10;
 
@@ -55,7 +57,6 @@ impl Messages {
 
 /// The first message of what has arrived, by gRPC's framing; `None` while it is not whole.
 fn take_message(arrived: &mut BytesMut) -> Option<Bytes> {
-    const PREFIX_BYTES: usize = 5;
     let [_, length @ ..] = *arrived.first_chunk::<PREFIX_BYTES>()?;
     let end = PREFIX_BYTES.checked_add(u32::from_be_bytes(length) as usize)?;
     (arrived.len() >= end).then(|| arrived.split_to(end).freeze())

@@ -7,6 +7,8 @@ use proto::peer as wire;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::grpc::message::whole_answer;
+
 /// The request that a call stands for; the text says what is wrong with it.
 pub(super) fn request_of(call: wire::Call) -> Result<Request<Body>, String> {
     let mut request = Request::new(Body::new(Full::new(call.body)));
@@ -36,17 +38,9 @@ pub(super) fn refusal(number: u64, status: Status) -> wire::Answer {
 
 /// The response that an answer stands for; the text says what is wrong with it.
 pub(super) fn response_of(answer: wire::Answer) -> Result<Response<Body>, String> {
-    let mut response = Response::new(whole(answer.body, headers_from_wire(answer.trailers)?));
+    let mut response = Response::new(whole_answer(answer.body, headers_from_wire(answer.trailers)?));
     *response.headers_mut() = headers_from_wire(answer.headers)?;
     Ok(response)
-}
-
-/// The body of an answer that is there as a whole. An error has none, and says all in its headers.
-pub(in crate::peer) fn whole(body: Bytes, trailers: HeaderMap) -> Body {
-    match body.is_empty() && trailers.is_empty() {
-        true => Body::empty(),
-        false => Body::new(Full::new(body).with_trailers(std::future::ready(Some(Ok(trailers))))),
-    }
 }
 
 pub(super) fn headers_to_wire(headers: &HeaderMap) -> Vec<wire::Header> {

@@ -1,0 +1,94 @@
+//! Bodies with one message, by gRPC's framing ("Length-Prefixed-Message" in its PROTOCOL-HTTP2.md).
+
+use bytes::{Buf, BufMut, Bytes};
+use http::HeaderMap;
+use http_body::Body as HttpBody;
+use http_body_util::{BodyExt, Full};
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+
+/// Whether a message is compressed, and its length: before each message.
+pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// All that a client says, in memory of its own, of at most twice its length. The body has to bound that length.
+///
+/// No frame is kept: each holds on to all that was read from the connection with it, and a client may send one for each byte.
+pub(crate) async fn gathered<B: HttpBody<Data = Bytes> + Unpin>(mut body: B) -> Result<Bytes, B::Error> {
+    let mut said = Vec::new();
+    while let Some(frame) = body.frame().await {
+        if let Some(data) = frame?.data_ref() {
+            said.extend_from_slice(data);
+        }
+    }
+    Ok(said.into())
+}
+
+/// The one message of a body; `None` when it is compressed, or something else is wrong with it.
+pub(crate) fn message_of(mut body: Bytes) -> Option<Bytes> {
+    if body.len() < PREFIX_BYTES {
+        return None;
+    }
+    let (compressed, length) = (body.get_u8(), body.get_u32());
+    (compressed == 0 && u32::try_from(body.len()) == Ok(length)).then_some(body)
+}
+
+/// A message behind its prefix, in room of its size.
+pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
+    let length = message.encoded_len();
+    let stated =
+        u32::try_from(length).map_err(|_| Status::internal("the answer is too long for a message"))?;
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.put_u8(0);
+    bytes.put_u32(stated);
+    message
+        .encode(&mut bytes)
+        .map_err(|error| Status::internal(format!("could not encode the answer: {error}")))?;
+    Ok(bytes.into())
+}
+
+/// The body of an answer that is there as a whole. An error has none, and says all in its headers.
+pub(crate) fn whole_answer(body: Bytes, trailers: HeaderMap) -> Body {
+    match body.is_empty() && trailers.is_empty() {
+        true => Body::empty(),
+        false => Body::new(Full::new(body).with_trailers(std::future::ready(Some(Ok(trailers))))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+    use tokio::sync::mpsc;
+    use tokio_stream::wrappers::ReceiverStream;
+
+    use super::*;
+
+    #[test]
+    fn a_message_is_found_in_its_frame() {
+        let framed = |bytes: &'static [u8]| message_of(Bytes::from_static(bytes));
+        assert_eq!(framed(b"\0\0\0\0\x02ab"), Some(Bytes::from_static(b"ab")));
+        assert_eq!(framed(b"\0\0\0\0\0"), Some(Bytes::new()));
+        for wrong in [&b"\x01\0\0\0\x02ab"[..], b"\0\0\0\0\x03ab", b"\0\0\0\0\x01ab", b"\0\0", b""] {
+            assert_eq!(framed(wrong), None, "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn who_sends_byte_by_byte_keeps_nothing_else_in_memory_and_is_heard_when_all_is_said() {
+        let (client, said) = mpsc::channel::<Result<Frame<Bytes>, Infallible>>(1);
+        let mut gathering = pin!(gathered(StreamBody::new(ReceiverStream::new(said))));
+        for byte in *b"abc" {
+            let read_from_the_connection = Bytes::from(vec![byte; 16 << 10]);
+            client.try_send(Ok(Frame::data(read_from_the_connection.slice(..1)))).unwrap();
+            assert_eq!(gathering.as_mut().now_or_never(), None);
+            assert!(read_from_the_connection.is_unique());
+        }
+        drop(client);
+        assert_eq!(gathering.now_or_never(), Some(Ok("abc".into())));
+    }
+}
