@@ -1,6 +1,10 @@
 //! A gRPC client that costs little: HTTP/2 by the library that tonic uses, and nothing above it.
 
+use std::io;
+use std::pin::pin;
+
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::TryFutureExt;
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Method, Request, Uri, header};
@@ -55,6 +59,8 @@ impl Connection {
     pub(crate) async fn open(address: &str) -> Result<Connection, Error> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        // As Go's client does it: what many callers have for one connection shares a system call.
+        let (stream, mut outbox) = base::outbox(stream);
         let (sender, connection) = h2::client::Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
@@ -63,7 +69,8 @@ impl Connection {
             .await?;
         // It ends with the last sender; what breaks it is seen by the calls.
         tokio::task::spawn_local(async move {
-            let _ = connection.await;
+            let connection = pin!(connection.map_err(io::Error::other));
+            let _ = outbox.drive(connection, || false).await;
         });
         Ok(Connection { sender, origin: format!("http://{address}") })
     }

@@ -1,10 +1,12 @@
-//! What every other crate takes from the world outside: time, randomness, tasks and the signal to stop.
+//! What every other crate takes from the world outside: time, randomness, tasks and the signal to stop; and how tasks
+//! that have something for one connection share a system call.
 //!
 //! This is the only crate that may read a clock, draw random numbers or spawn a task, so that a simulation can
 //! put its own in their place. It must never depend on another crate of the project.
 
 mod clock;
 mod others_first;
+mod outbox;
 mod planted;
 mod random;
 mod tasks;
@@ -12,6 +14,7 @@ mod trace;
 
 pub use clock::{Clock, ManualClock, SystemClock, time_of_day};
 pub use others_first::OthersFirst;
+pub use outbox::{Connected, Outbox, outbox};
 #[cfg(feature = "planted")]
 pub use planted::{Planted, plant};
 pub use planted::{PlantedBug, is_planted};

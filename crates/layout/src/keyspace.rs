@@ -1,4 +1,5 @@
 use bytes::{BufMut, Bytes, BytesMut};
+use memchr::memchr;
 use thiserror::Error;
 
 /// The keys of one cluster's records: all of them start with the cluster's prefix, which by default is nothing.
@@ -88,7 +89,7 @@ impl KeySpace {
 /// `00 ff`, and the end is `00 01`.
 pub(crate) fn put_ordered(to: &mut BytesMut, key: &[u8]) {
     let mut rest = key;
-    while let Some(zero) = rest.iter().position(|&byte| byte == 0) {
+    while let Some(zero) = memchr(0, rest) {
         let (before, after) = rest.split_at(zero);
         to.extend_from_slice(before);
         to.extend_from_slice(&[0, 0xff]);
@@ -100,7 +101,7 @@ pub(crate) fn put_ordered(to: &mut BytesMut, key: &[u8]) {
 
 /// The key at the front of `encoded`, and what follows it.
 pub(crate) fn take_ordered(encoded: &Bytes) -> Option<(Bytes, Bytes)> {
-    let first_zero = encoded.iter().position(|&byte| byte == 0)?;
+    let first_zero = memchr(0, encoded)?;
     if encoded.get(first_zero + 1) == Some(&1) {
         // No zero byte in the key, as in almost all: share the bytes instead of copying them.
         return Some((encoded.slice(..first_zero), encoded.slice(first_zero + 2..)));

@@ -211,7 +211,7 @@ impl Store {
     /// How often the store had changed hands when its leader took it over, as far as this process knows: what etcd calls
     /// the Raft term. 0 before the first leader is known.
     pub fn term(&self) -> u64 {
-        self.role.leader().borrow().as_ref().map_or(0, |leader| leader.epoch.0)
+        self.role.term()
     }
 
     /// Who leads, as the log says; this process too when it does.

@@ -79,6 +79,11 @@ impl Role {
         });
     }
 
+    /// The leader's epoch; 0 while none is known.
+    pub(crate) fn term(&self) -> u64 {
+        self.leader.borrow().as_ref().map_or(0, |leader| leader.epoch.0)
+    }
+
     pub(crate) fn leader(&self) -> watch::Receiver<Option<Leader>> {
         self.leader.subscribe()
     }

@@ -244,8 +244,8 @@ impl Sequencer {
             }
             _ => None,
         };
-        let (pending, done, at_hand) = (Vec::new(), Vec::new(), AtHand::default());
-        Ok(Round { numbers, begun, told: newest, leases, alarms, pending, done, at_hand })
+        let (pending, done) = (Vec::with_capacity(count), Vec::with_capacity(commands.len()));
+        Ok(Round { numbers, begun, told: newest, leases, alarms, pending, done, at_hand: AtHand::default() })
     }
 
     /// Whether some way through the command changes something.

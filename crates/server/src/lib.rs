@@ -29,7 +29,6 @@ mod keepalive;
 mod leases;
 mod metrics;
 pub mod observe;
-mod outbox;
 mod peer;
 mod permissions;
 mod rpc;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use base::{Clock, Shutdown, TaskKind};
+use base::{Clock, Shutdown, TaskKind, outbox};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -23,7 +23,6 @@ use crate::clients::{Caller, Full, Seat};
 use crate::config::Config;
 use crate::grpc::is_grpc;
 use crate::keepalive::PingGuard;
-use crate::outbox::outbox;
 use crate::server::{Server, Shared};
 use crate::socket::Socket;
 use crate::tls::{ClientName, TlsAcceptor};
@@ -328,6 +327,8 @@ fn connection_builder(config: &Config, serves: Serves) -> Builder<TokioExecutor>
     builder
         .http2()
         .timer(TokioTimer::new())
+        // As Go's gRPC: nobody reads it, and each call would pay for it.
+        .auto_date_header(false)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(streams_max)

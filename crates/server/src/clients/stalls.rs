@@ -1,7 +1,7 @@
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
 
 /// How long a client may take nothing of an answer that waits for it. An answer is offered in small pieces, so that a

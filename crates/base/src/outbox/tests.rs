@@ -93,6 +93,16 @@ async fn a_large_piece_goes_at_once_behind_what_was_held() {
 }
 
 #[tokio::test]
+async fn the_frames_of_a_list_go_four_at_a_time() {
+    const FRAME_BYTES: usize = 9 + (16 << 10);
+    let (mut connected, outbox) = outbox(Taker::default());
+    for _ in 0..8 {
+        connected.write_all(&[1; FRAME_BYTES]).await.unwrap();
+    }
+    assert_eq!(lengths(&outbox), [4 * FRAME_BYTES; 2]);
+}
+
+#[tokio::test]
 async fn what_is_held_for_a_client_that_takes_nothing_is_bounded() {
     let (mut connected, outbox) = outbox(Taker { portions: VecDeque::from([0; 100]), ..Taker::default() });
     let mut written = 0;

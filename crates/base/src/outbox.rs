@@ -10,24 +10,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use base::OthersFirst;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::OthersFirst;
+
 /// So much is held back at most. A client that takes no more keeps so much in memory, and the library waits.
 const HELD_BYTES_MAX: usize = 64 << 10;
-/// What is larger goes at once, with what is held before it: copying would cost more than it saves.
-const COPIED_BYTES_MAX: usize = 4 << 10;
+/// What is larger goes at once, with what is held before it: copying would cost more than it saves. Go's gRPC takes frames of
+/// 16 KiB at most, and four of those go together.
+const COPIED_BYTES_MAX: usize = 17 << 10;
 /// The room for so much stays while nothing is held.
 const KEPT_BYTES: usize = 4 << 10;
 /// Pieces that are written in one system call: the library has two, the head of a frame and what is in it.
 const PIECES_MAX: usize = 8;
 
 /// What the library writes to and reads from. What is small is sent by [`Outbox::drive`], though a flush says that it was.
-pub(crate) struct Connected<S>(Arc<Mutex<State<S>>>);
+pub struct Connected<S>(Arc<Mutex<State<S>>>);
 
 /// The other end of what was written.
-pub(crate) struct Outbox<S> {
+pub struct Outbox<S> {
     state: Arc<Mutex<State<S>>>,
     others_first: OthersFirst,
 }
@@ -38,7 +40,7 @@ struct State<S> {
 }
 
 /// Puts an outbox before a stream.
-pub(crate) fn outbox<S>(stream: S) -> (Connected<S>, Outbox<S>) {
+pub fn outbox<S>(stream: S) -> (Connected<S>, Outbox<S>) {
     let state = Arc::new(Mutex::new(State { stream, held: Vec::new() }));
     (Connected(state.clone()), Outbox { state, others_first: OthersFirst::default() })
 }
@@ -48,7 +50,7 @@ impl<S: AsyncWrite + Unpin> Outbox<S> {
     ///
     /// While it `is_busy`, others may have something for it when one has. Else nothing is waited for: a turn of the others
     /// wakes a thread, which costs more than a small answer.
-    pub(crate) async fn drive<T, E>(
+    pub async fn drive<T, E>(
         &mut self,
         mut connection: Pin<&mut impl Future<Output = Result<T, E>>>,
         is_busy: impl Fn() -> bool,
@@ -108,6 +110,10 @@ impl<S: AsyncWrite + Unpin> State<S> {
         let length = pieces.iter().map(|piece| piece.len()).sum();
         loop {
             if length <= COPIED_BYTES_MAX && self.held.len() + length <= HELD_BYTES_MAX {
+                if self.held.len() + length > KEPT_BYTES {
+                    // At once: else what is held would be copied each time that it has doubled.
+                    self.held.reserve_exact(HELD_BYTES_MAX - self.held.len());
+                }
                 pieces.iter().for_each(|piece| self.held.extend_from_slice(piece));
                 return Poll::Ready(Ok(length));
             }
