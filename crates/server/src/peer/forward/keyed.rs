@@ -48,7 +48,7 @@ fn values_of_txn(txn: &TxnRequest) -> Option<usize> {
         let more = match op {
             request_op::Request::RequestPut(_) => 1,
             request_op::Request::RequestRange(range) => {
-                (range.range_end.is_empty() || range.count_only || range.keys_only).then_some(1)?
+                (range.range_end.is_empty() || range.count_only).then_some(1)?
             }
             request_op::Request::RequestDeleteRange(delete) => values_of_delete(delete)?,
             request_op::Request::RequestTxn(txn) => values_of_txn(txn)?,
@@ -91,6 +91,7 @@ mod tests {
         assert!(brings_little(TXN, &txn(vec![RangeRequest { count_only: true, ..range(b"b") }])));
         assert!(!brings_little(TXN, &txn(vec![range(b""); FEW_VALUES + 1])));
         assert!(!brings_little(TXN, &txn(vec![range(b"b")])));
+        assert!(!brings_little(TXN, &txn(vec![RangeRequest { keys_only: true, ..range(b"b") }])));
         let delete = |range_end: &[u8], prev_kv| {
             let (key, range_end) = (b"a".to_vec().into(), range_end.to_vec().into());
             body(&DeleteRangeRequest { key, range_end, prev_kv })
