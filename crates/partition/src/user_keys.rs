@@ -307,6 +307,11 @@ impl UserKeys {
         state.attachments.of(lease).map(|key| key.bytes().clone()).collect()
     }
 
+    /// How many keys hang on `lease`.
+    pub fn attached_count(&self, lease: LeaseId) -> usize {
+        self.shared.state.read().attachments.count(lease, &KeyRange::all())
+    }
+
     /// A view of the state that `at` asks for: exact, and with everything that was acknowledged before the call, also by
     /// another process that may have taken over.
     pub async fn view(&self, at: ReadRevision) -> Result<View, ReadFailure> {

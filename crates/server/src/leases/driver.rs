@@ -3,12 +3,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Failure, Shutdown};
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use lease::ExpiryPace;
 use model::LeaseId;
 use partition::{Store, SystemFailure};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::Status;
 use tracing::{debug, warn};
 
@@ -19,6 +19,9 @@ use crate::failure;
 /// One step of a revocation deletes at most this many keys, at one revision: as many as a transaction may have
 /// operations, so that a lease with very many keys holds nobody up.
 const KEYS_PER_STEP: usize = 128;
+/// Of expired leases that take several steps, so many steps are under way at a time: a client's write waits for all that share its
+/// batch. Smaller leases, as those of locks and elections, wait for no turn.
+const EXPIRY_STEPS_MAX: usize = 2;
 /// How many revocations that clients asked for are under way at a time, beside those of expired leases.
 const REQUESTED_MAX: usize = 256;
 /// How long to wait before a failed revocation is tried again: doubled each time, up to the maximum.
@@ -44,6 +47,8 @@ pub(super) struct Driver {
     store: Store,
     requests: mpsc::Receiver<Request>,
     pace: ExpiryPace,
+    /// [`EXPIRY_STEPS_MAX`] turns; never closed.
+    turns: Arc<Semaphore>,
     work: FuturesUnordered<BoxFuture<'static, (LeaseId, End)>>,
     under_way: HashMap<LeaseId, UnderWay>,
     /// How often in a row the revocation of a lease has failed.
@@ -67,6 +72,7 @@ impl Driver {
             store,
             requests,
             pace: ExpiryPace::new(),
+            turns: Arc::new(Semaphore::new(EXPIRY_STEPS_MAX)),
             work: FuturesUnordered::new(),
             under_way: HashMap::new(),
             failures: HashMap::new(),
@@ -131,9 +137,11 @@ impl Driver {
     }
 
     fn begin(&mut self, lease: LeaseId, under_way: UnderWay) {
+        let takes_turns = under_way.expired && self.store.keys.attached_count(lease) > KEYS_PER_STEP;
+        let turns = takes_turns.then(|| self.turns.clone());
         self.under_way.insert(lease, under_way);
         let store = self.store.clone();
-        self.work.push(async move { (lease, revoke(&store, lease).await) }.boxed());
+        self.work.push(async move { (lease, revoke(&store, lease, turns.as_deref()).await) }.boxed());
     }
 
     fn ended(&mut self, lease: LeaseId, end: End) {
@@ -178,14 +186,16 @@ impl Driver {
     }
 }
 
-/// Marks the lease, deletes its keys in steps, then lets it vanish. May be done again from any point.
-async fn revoke(store: &Store, lease: LeaseId) -> End {
+/// Marks the lease, deletes its keys in steps, each in its turn where there are `turns`, then lets it vanish. May be done again from
+/// any point.
+async fn revoke(store: &Store, lease: LeaseId, turns: Option<&Semaphore>) -> End {
     match store.system.begin_revoke(lease).await {
         Ok(()) => {}
         Err(SystemFailure::LeaseNotFound) => return End::Unknown,
         Err(failure) => return End::Failed(failure::system(failure)),
     }
     loop {
+        let _turn = OptionFuture::from(turns.map(Semaphore::acquire)).await;
         match store.keys.delete_attached(lease, KEYS_PER_STEP).await {
             Ok(detached) if detached.left == 0 => break,
             // Nothing can be attached any more, so that the steps come to an end.

@@ -82,6 +82,27 @@ async fn leases_that_expire_together_all_end() {
 }
 
 #[tokio::test]
+async fn large_leases_that_expire_together_do_not_fill_the_batches() {
+    let server = TestServer::start().await;
+    for n in 1..=6 {
+        let lease = grant(&server, n, 10).await;
+        for key in 0..130 {
+            put_on(&server, lease, &format!("k{n}/{key}")).await;
+        }
+    }
+    server.clock.advance(Duration::from_secs(11));
+    eventually(|| async { (keys_left(&server).await == 0).then_some(()) }).await;
+    let (_, metrics) = server.get("/metrics").await;
+    let batches_of_at_most = |events: &str| {
+        let mut buckets =
+            metrics.lines().filter(|line| line.starts_with("orlop_partition_batch_events_bucket"));
+        buckets.find(|line| line.contains(&format!("le=\"{events}"))).unwrap().rsplit_once(' ').unwrap().1
+    };
+    assert_eq!(batches_of_at_most("256"), batches_of_at_most("+Inf"));
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_revoked_lease_is_gone_with_its_keys_when_the_answer_comes() {
     let server = TestServer::start().await;
     let lease = grant(&server, 0, 60).await;
