@@ -12,9 +12,12 @@ const Usage = `  /split?key=K                    a region begins at K
   /region?key=K                   the id of K's region
   /transfer?region=ID             the next peer leads it
   /stop?region=ID                 the store that leads it is gone for good, and PD names it until /transfer
+  /second                         a second address of PD, which names second addresses of the stores
+  /cut?region=ID                  as /stop, only for who was given that address
   /regions                        all of them
   /advance?ms=N                   PD's clock moves on
   /pd9                            PD keeps safe points as from 9.0 on
+  /member?url=URL                 PD names a second member, which is whatever listens there
   /silence                        whoever gets timestamps hears nothing more, unless it connects anew
   /inject?method=M&kind=K[&count=N][&skip=N][&ms=N][&region=ID]
                                   the next N calls of M (KvPrewrite, KvCommit, KvGet, ...) meet K:
@@ -34,7 +37,9 @@ func (c *cluster) admin() http.Handler {
 		fmt.Fprint(w, region.GetId())
 	})
 	mux.HandleFunc("/transfer", ofRegion(c.transfer))
-	mux.HandleFunc("/stop", ofRegion(c.stop))
+	mux.HandleFunc("/stop", ofRegion(func(id uint64) bool { return c.stop(id, c.first) && c.stop(id, c.second) }))
+	mux.HandleFunc("/second", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, c.second.pd) })
+	mux.HandleFunc("/cut", ofRegion(func(id uint64) bool { return c.stop(id, c.second) }))
 	mux.HandleFunc("/regions", func(w http.ResponseWriter, r *http.Request) {
 		for _, region := range c.regions.ScanRegions(nil, nil, 0) {
 			fmt.Fprintf(w, "%d %q %q leader=%d\n",
@@ -54,6 +59,7 @@ func (c *cluster) admin() http.Handler {
 		defer c.gc.mu.Unlock()
 		c.gc.asPD9 = true
 	})
+	mux.HandleFunc("/member", func(_ http.ResponseWriter, r *http.Request) { c.follower.Store(new(r.FormValue("url"))) })
 	mux.HandleFunc("/silence", func(http.ResponseWriter, *http.Request) { c.silenced.Add(1) })
 	mux.HandleFunc("/inject", c.inject)
 	mux.HandleFunc("/counts", func(w http.ResponseWriter, r *http.Request) {

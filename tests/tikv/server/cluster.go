@@ -16,14 +16,16 @@ type cluster struct {
 	clock   clock
 	gc      safePoints
 	faults  faults
-	// stops end the stores for good, by their ids.
-	stops map[uint64]func()
+	// first is where clients come in as a rule.
+	first, second *entrance
+	// follower is the URL of a second member of PD, if one was named.
+	follower atomic.Pointer[string]
 	// silenced counts how often the streams that give timestamps fell silent. Later ones speak.
 	silenced atomic.Int64
 }
 
 func newCluster(client *testutils.MockClient, regions *testutils.MockCluster) *cluster {
-	return &cluster{client: client, regions: regions, faults: faults{counts: map[string]int64{}}, stops: map[uint64]func(){}}
+	return &cluster{client: client, regions: regions, faults: faults{counts: map[string]int64{}}}
 }
 
 // regionKey is the form in which regions and PD know a key of a transaction.
@@ -46,15 +48,16 @@ func (c *cluster) split(key []byte) *metapb.Region {
 	return c.regions.SplitRaw(region.Id, c.regions.AllocID(), at, peers, leader)
 }
 
-// stop ends the store that leads the region. PD names it until the region is transferred. false: there is no such region.
-func (c *cluster) stop(id uint64) bool {
+// stop ends the store that leads the region, for who comes in at this entrance. PD names it until the region is
+// transferred. false: there is no such region.
+func (c *cluster) stop(id uint64, at *entrance) bool {
 	region, leader := c.regions.GetRegion(id)
 	if region == nil {
 		return false
 	}
 	for _, peer := range region.Peers {
 		if peer.Id == leader {
-			c.stops[peer.StoreId]()
+			at.stores[peer.StoreId].stop()
 		}
 	}
 	return true

@@ -13,10 +13,11 @@ import (
 // clusterID is the name that PD gives the cluster.
 const clusterID = 7_300_000_000_000_000_001
 
-// pd answers as the one member of PD.
+// pd answers as the leader of PD.
 type pd struct {
 	pdpb.UnimplementedPDServer
-	cluster *cluster
+	cluster  *cluster
+	entrance *entrance
 	// url is what clients are told.
 	url string
 }
@@ -33,9 +34,11 @@ func refused(message string) *pdpb.ResponseHeader {
 func (s *pd) GetMembers(context.Context, *pdpb.GetMembersRequest) (*pdpb.GetMembersResponse, error) {
 	url := []string{s.url}
 	member := &pdpb.Member{Name: "pd", MemberId: 1, PeerUrls: url, ClientUrls: url}
-	return &pdpb.GetMembersResponse{
-		Header: header(), Members: []*pdpb.Member{member}, Leader: member, EtcdLeader: member,
-	}, nil
+	members := []*pdpb.Member{member}
+	if follower := s.cluster.follower.Load(); follower != nil {
+		members = append(members, &pdpb.Member{Name: "follower", MemberId: 2, ClientUrls: []string{*follower}})
+	}
+	return &pdpb.GetMembersResponse{Header: header(), Members: members, Leader: member, EtcdLeader: member}, nil
 }
 
 func (s *pd) Tso(stream pdpb.PD_TsoServer) error {
@@ -106,9 +109,13 @@ func (s *pd) GetStore(_ context.Context, r *pdpb.GetStoreRequest) (*pdpb.GetStor
 	if store == nil {
 		return &pdpb.GetStoreResponse{Header: refused("there is no such store")}, nil
 	}
-	return &pdpb.GetStoreResponse{Header: header(), Store: store}, nil
+	return &pdpb.GetStoreResponse{Header: header(), Store: s.entrance.described(store)}, nil
 }
 
 func (s *pd) GetAllStores(context.Context, *pdpb.GetAllStoresRequest) (*pdpb.GetAllStoresResponse, error) {
-	return &pdpb.GetAllStoresResponse{Header: header(), Stores: s.cluster.regions.GetAllStores()}, nil
+	response := &pdpb.GetAllStoresResponse{Header: header()}
+	for _, store := range s.cluster.regions.GetAllStores() {
+		response.Stores = append(response.Stores, s.entrance.described(store))
+	}
+	return response, nil
 }

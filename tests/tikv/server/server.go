@@ -8,9 +8,6 @@ import (
 	"net/http"
 	"sync"
 
-	"github.com/pingcap/kvproto/pkg/keyspacepb"
-	"github.com/pingcap/kvproto/pkg/pdpb"
-	"github.com/pingcap/kvproto/pkg/tikvpb"
 	"github.com/tikv/client-go/v2/testutils"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -73,23 +70,28 @@ func Start(options Options) (*Server, error) {
 	}
 	stores, _, _, _ := testutils.BootstrapWithMultiStores(regions, options.Stores)
 	for _, id := range stores {
-		if err := s.serveStore(id); err != nil {
-			s.Close()
-			return nil, err
-		}
+		// client-go finds a store by this; what clients are told is up to their entrance.
+		regions.UpdateStoreAddr(id, storeName(id))
 	}
 	for _, key := range options.Splits {
 		s.cluster.split([]byte(key))
 	}
-	if err := s.serveAdmin(options.AdminAddr); err != nil {
-		s.Close()
-		return nil, err
-	}
-	if err := s.servePD(options.PDAddr); err != nil {
+	if err := s.listen(stores, options); err != nil {
 		s.Close()
 		return nil, err
 	}
 	return s, nil
+}
+
+func (s *Server) listen(stores []uint64, options Options) (err error) {
+	if s.cluster.second, err = s.serveEntrance(stores, "127.0.0.1:0"); err != nil {
+		return err
+	}
+	if s.cluster.first, err = s.serveEntrance(stores, options.PDAddr); err != nil {
+		return err
+	}
+	s.PDAddr = s.cluster.first.pd
+	return s.serveAdmin(options.AdminAddr)
 }
 
 // Failed yields the error of a listener that ended by itself.
@@ -104,33 +106,6 @@ func (s *Server) Close() {
 		_ = s.admin.Close()
 	}
 	s.serving.Wait()
-}
-
-func (s *Server) serveStore(id uint64) error {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return fmt.Errorf("store %d: %w", id, err)
-	}
-	address := listener.Addr().String()
-	s.cluster.regions.UpdateStoreAddr(id, address)
-	g := s.newGRPC()
-	tikvpb.RegisterTikvServer(g, &store{cluster: s.cluster, address: address})
-	s.cluster.stops[id] = g.Stop
-	s.run(func() error { return g.Serve(listener) })
-	return nil
-}
-
-func (s *Server) servePD(address string) error {
-	listener, err := net.Listen("tcp", address)
-	if err != nil {
-		return fmt.Errorf("PD: %w", err)
-	}
-	s.PDAddr = listener.Addr().String()
-	g := s.newGRPC()
-	pdpb.RegisterPDServer(g, &pd{cluster: s.cluster, url: s.scheme() + s.PDAddr})
-	keyspacepb.RegisterKeyspaceServer(g, &keyspacepb.UnimplementedKeyspaceServer{})
-	s.run(func() error { return g.Serve(listener) })
-	return nil
 }
 
 func (s *Server) serveAdmin(address string) error {

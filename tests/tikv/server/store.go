@@ -10,11 +10,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// store answers as the TiKV at one address. Calls that no method is written for are Unimplemented.
+// store answers as one TiKV. Calls that no method is written for are Unimplemented.
 type store struct {
 	tikvpb.UnimplementedTikvServer
 	cluster *cluster
-	address string
+	name    string
 }
 
 // send has client-go's store execute a request; it checks leader, epoch and region, as TiKV does.
@@ -24,7 +24,7 @@ func send[Response any](
 	if of == nil {
 		of = &kvrpcpb.Context{}
 	}
-	answer, err := s.cluster.client.SendRequest(ctx, s.address, tikvrpc.NewRequest(command, request, *of), 0)
+	answer, err := s.cluster.client.SendRequest(ctx, s.name, tikvrpc.NewRequest(command, request, *of), 0)
 	if err != nil {
 		return nil, status.Error(codes.Unavailable, err.Error())
 	}
