@@ -55,6 +55,7 @@ func TestStorageSuiteOnAFleet(t *testing.T) {
 		binaryVariable: program(t, fleetVariable),
 		"FLEET_ORLOP":  program(t, binaryVariable),
 		"FLEET_SPLITS": splits,
+		"FLEET_PD":     os.Getenv("ORLOP_TEST_PD"),
 	})
 }
 

@@ -68,14 +68,14 @@ func From(variable string) Option {
 	return func(o *options) { o.binary = variable }
 }
 
-// Fleet starts, in place of one server, two on a TiKV cluster for tests, and connects to the one that does not lead. What
-// they hold is gone when they end.
+// Fleet starts, in place of one server, two on a TiKV cluster for tests (or on [RealPD]'s), and connects to the one that
+// does not lead. What they hold is gone when they end.
 func Fleet(t testing.TB) Option {
 	t.Helper()
 	orlop := Binary(t, OrlopBin)
 	return func(o *options) {
 		o.binary = FleetBin
-		o.env = append(o.env, "FLEET_ORLOP="+orlop)
+		o.env = append(o.env, "FLEET_ORLOP="+orlop, "FLEET_PD="+os.Getenv(RealPD))
 	}
 }
 

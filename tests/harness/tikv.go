@@ -3,28 +3,52 @@ package harness
 import (
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
+	"os"
 	"strings"
 	"testing"
 )
 
-// TikvServerBin names the environment variable that holds the path of the TiKV server for tests
-// (tests/tikv/cmd/tikv-server).
-const TikvServerBin = "ORLOP_TIKV_SERVER"
+const (
+	// TikvServerBin names the environment variable that holds the path of the TiKV server for tests
+	// (tests/tikv/cmd/tikv-server).
+	TikvServerBin = "ORLOP_TIKV_SERVER"
+	// RealPD names the environment variable that holds the host:port of a real cluster's PD, to be used instead.
+	RealPD = "ORLOP_TEST_PD"
+)
 
-// Tikv is a TiKV cluster for tests, in the memory of one process.
+// Tikv is the place of one store in a TiKV cluster.
 type Tikv struct {
-	// PD is the address that servers and commands are given.
+	// PD is the addresses that servers and commands are given, with commas between them.
 	PD string
-	// Admin is the address at which faults are asked for; see `tikv-server -explain`.
+	// Admin is the address at which faults are asked for; see `tikv-server -explain`. A real cluster has none.
 	Admin string
+	// Prefix is what all keys of the store begin with: a real cluster holds those of other tests too.
+	Prefix string
 }
 
-// StartTikv starts a TiKV cluster that ends with the test.
+func newTikv(pd string) *Tikv {
+	return &Tikv{PD: pd, Prefix: fmt.Sprintf("orlop-test/%016x/", rand.Uint64())}
+}
+
+// IsReal says whether it is TiKV itself, which takes no faults to order.
+func (tikv *Tikv) IsReal() bool { return tikv.Admin == "" }
+
+// Flags are those by which a server or a command finds the store.
+func (tikv *Tikv) Flags() []string {
+	return []string{"--engine", "tikv", "--pd-endpoints", tikv.PD, "--key-prefix", tikv.Prefix}
+}
+
+// StartTikv starts a TiKV cluster for tests, in the memory of one process that ends with the test; unless [RealPD] names
+// another one.
 func StartTikv(t testing.TB) *Tikv {
 	t.Helper()
+	tikv := newTikv(os.Getenv(RealPD))
+	if tikv.PD != "" {
+		return tikv
+	}
 	process := prepare(t, &Store{kind: "tikv-server", binary: Binary(t, TikvServerBin)})
 	process.Spawn()
-	tikv := &Tikv{}
 	Eventually(t, "the TiKV server says where it is", func() bool {
 		if !process.running() {
 			t.Fatalf("the TiKV server ended at its start: %s", process.Log())
@@ -44,5 +68,5 @@ func StartTikv(t testing.TB) *Tikv {
 func On(t testing.TB, tikv *Tikv, name string) (option Option, peer string) {
 	t.Helper()
 	peer = fmt.Sprintf("127.0.0.1:%d", FreePort(t))
-	return Flags("--engine", "tikv", "--pd-endpoints", tikv.PD, "--name", name, "--listen-peer-urls", "http://"+peer), peer
+	return Flags(append(tikv.Flags(), "--name", name, "--listen-peer-urls", "http://"+peer)...), peer
 }

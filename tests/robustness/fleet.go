@@ -47,11 +47,11 @@ type member struct {
 }
 
 // startFleet returns when every server serves and writes partitions of its own.
-func startFleet(t testing.TB, opts ...harness.Option) *fleet {
+func startFleet(t testing.TB, tikv *harness.Tikv, opts ...harness.Option) *fleet {
 	t.Helper()
 	f := &fleet{
 		t:          t,
-		tikv:       harness.StartTikv(t),
+		tikv:       tikv,
 		partitions: 1 + len(strings.Split(fleetSplits, ",")),
 		log:        NewRevisionLog(),
 		orlop:      harness.Binary(t, harness.OrlopBin),
@@ -81,7 +81,7 @@ func (f *fleet) Endpoints() []string {
 func (f *fleet) Collect() error {
 	var err error
 	for range readAttempts {
-		if f.printed, err = printLog(f.orlop, "--engine", "tikv", "--pd-endpoints", f.tikv.PD); err == nil {
+		if f.printed, err = printLog(f.orlop, f.tikv.Flags()...); err == nil {
 			return f.log.Add(f.printed)
 		}
 	}
@@ -93,7 +93,7 @@ func (f *fleet) Check() error {
 	var err error
 	for range readAttempts {
 		var checked bool
-		if checked, err = checkStore(f.orlop, "--engine", "tikv", "--pd-endpoints", f.tikv.PD); checked {
+		if checked, err = checkStore(f.orlop, f.tikv.Flags()...); checked {
 			return err
 		}
 	}

@@ -124,6 +124,11 @@ func cutOneOff(r *run) {
 
 // failTheEngine lets some of the next calls to TiKV fail in one of the ways that it knows.
 func failTheEngine(r *run) {
+	if r.fleet.tikv.IsReal() {
+		r.Log("a real TiKV takes no faults to order: its regions move instead")
+		moveRegions(r)
+		return
+	}
 	methods := []string{"KvPrewrite", "KvCommit", "KvGet", "KvBatchGet", "KvScan"}
 	kinds := []string{"busy", "notleader", "epoch", "regionnotfound", "refuse", "lose", "delay", "hang", "stall"}
 	for range 3 + r.random.Intn(4) {
@@ -145,6 +150,11 @@ func moveRegions(r *run) {
 		key := kind + fmt.Sprintf("/registry/pods/default/%c", 'A'+r.random.Intn(58))
 		if kind == "\x02" {
 			key = fmt.Sprintf("%s\x00\x00\x00%c", kind, r.random.Intn(r.fleet.partitions+1))
+		}
+		key = r.fleet.tikv.Prefix + key
+		if r.fleet.tikv.IsReal() {
+			r.moveRealRegion(key)
+			continue
 		}
 		r.fleet.engine("/split", "key", key)
 		r.fleet.engine("/transfer", "region", r.fleet.engine("/region", "key", key))

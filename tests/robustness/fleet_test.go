@@ -4,12 +4,14 @@ import (
 	"testing"
 
 	"go.etcd.io/etcd/tests/v3/robustness/traffic"
+
+	"github.com/orlop/orlop/tests/harness"
 )
 
 func TestServersOfAFleetDieSleepAndAreReplaced(t *testing.T) {
 	play(t, scenario{
 		traffic: traffic.Kubernetes,
-		fleet:   true,
+		fleetOn: harness.StartTikv(t),
 		strike: inTurn(killTheLeader, killAnOwner, killTheLeaderAndAnOwner, stopTheLeader, stopAnOwner,
 			restartAll),
 		strikesMin: 6,
@@ -19,7 +21,7 @@ func TestServersOfAFleetDieSleepAndAreReplaced(t *testing.T) {
 func TestAFleetThatIsCutApart(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.KubernetesCreateDelete,
-		fleet:      true,
+		fleetOn:    harness.StartTikv(t),
 		strike:     inTurn(cutAllOff, cutOneOff, killAnOwner),
 		strikesMin: 3,
 	})
@@ -29,8 +31,28 @@ func TestAFleetThatIsCutApart(t *testing.T) {
 func TestAFleetWhoseEngineFailsWhilePartitionsAreSplitAndMoved(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.EtcdPutDeleteLease,
-		fleet:      true,
+		fleetOn:    harness.StartTikv(t),
 		strike:     inTurn(failTheEngine, moveRegions, splitAndMove, failTheEngine, stopTheLeader),
+		strikesMin: 5,
+	})
+}
+
+func TestAFleetOnARealTikvWhoseStoresDieAndSleep(t *testing.T) {
+	cluster := realCluster{harness.StartTikvCluster(t)}
+	play(t, scenario{
+		traffic:    traffic.Kubernetes,
+		fleetOn:    cluster.Tikv,
+		strike:     inTurn(moveRegions, cluster.killAStore, cluster.stopAStore, cluster.killAStoreAndTheLeader),
+		strikesMin: 4,
+	})
+}
+
+func TestAFleetOnARealTikvWhosePDDiesAndSleeps(t *testing.T) {
+	cluster := realCluster{harness.StartTikvCluster(t)}
+	play(t, scenario{
+		traffic:    traffic.EtcdPutDeleteLease,
+		fleetOn:    cluster.Tikv,
+		strike:     inTurn(moveRegions, cluster.replacePDsLeader, cluster.killPDsLeader, cluster.stopPDsLeader, cluster.killAll),
 		strikesMin: 5,
 	})
 }

@@ -40,8 +40,8 @@ const (
 type scenario struct {
 	traffic traffic.Traffic
 	options []harness.Option
-	// fleet says that the store is several servers on one TiKV cluster.
-	fleet bool
+	// fleetOn is the TiKV cluster, where the store is several servers on one.
+	fleetOn *harness.Tikv
 	// seeded are options that depend on the seed.
 	seeded func(seed int64) []harness.Option
 	// strike lets the fault strike once, or returns false when there was no moment for it. It is called again and again.
@@ -90,8 +90,8 @@ func try(t *testing.T, sc scenario) error {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	r := &run{T: t, scenario: sc, seed: seed}
-	if sc.fleet {
-		r.fleet = startFleet(t, options...)
+	if sc.fleetOn != nil {
+		r.fleet = startFleet(t, sc.fleetOn, options...)
 		r.load = newLoad(ctx, r.fleet, seed)
 	} else {
 		r.server = startServer(t, options...)

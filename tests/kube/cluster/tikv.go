@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -15,14 +16,17 @@ import (
 // tikv is the TiKV cluster that the servers of a fleet share: the one for tests, in memory. With ORLOP_TEST_PD
 // it is a real one, of which only the address is known.
 type tikv struct {
-	binary  string
-	logDir  string
-	pd      string
+	binary string
+	logDir string
+	pd     string
+	// prefix is of this run alone: a real cluster holds the keys of earlier ones.
+	prefix  string
 	process *Process
 }
 
 // start returns when PD's address is known.
 func (t *tikv) start(ctx context.Context) error {
+	t.prefix = fmt.Sprintf("orlop-test/%016x/", rand.Uint64())
 	if t.pd = os.Getenv("ORLOP_TEST_PD"); t.pd != "" {
 		return nil
 	}

@@ -3,7 +3,8 @@
 // whatever the suite asks is forwarded to the leader, or answered from a copy of its state.
 //
 // FLEET_ORLOP names the orlop to start, FLEET_SPLITS the keys at which its partitions begin, if there are to be several.
-// The arguments are those of `orlop serve`; --data-dir and --name are left out, because the records are in TiKV's memory
+// FLEET_PD is the address of a real cluster to use, in which the store gets a key prefix of its own.
+// The arguments are those of `orlop serve`; --data-dir and --name are left out, because the records are in TiKV
 // and each server needs a name of its own. SIGTERM and SIGINT end both servers; the exit code is 0 when theirs were.
 package main
 
@@ -31,6 +32,7 @@ import (
 const (
 	binaryVariable = "FLEET_ORLOP"
 	splitsVariable = "FLEET_SPLITS"
+	pdVariable     = "FLEET_PD"
 	// A server is ready in well under a second; the rest is room for a busy machine.
 	readyDeadline = 5 * time.Minute
 	// The suites expect the one that leads to stay, however busy the machine is.
@@ -58,19 +60,18 @@ func main() {
 func run(args []string) (int, error) {
 	asked := make(chan os.Signal, 1)
 	signal.Notify(asked, syscall.SIGTERM, syscall.SIGINT)
-	stderr := zapcore.Lock(os.Stderr)
-	logger, properties, err := log.InitLoggerWithWriteSyncer(&log.Config{Level: "error"}, stderr, stderr)
-	if err != nil {
-		return 1, err
+	pd := os.Getenv(pdVariable)
+	if pd == "" {
+		tikv, err := startTikv()
+		if err != nil {
+			return 1, err
+		}
+		defer tikv.Close()
+		pd = tikv.PDAddr
 	}
-	log.ReplaceGlobals(logger, properties)
-	tikv, err := server.Start(server.Options{Stores: 1, PDAddr: "127.0.0.1:0", AdminAddr: "127.0.0.1:0"})
-	if err != nil {
-		return 1, err
-	}
-	defer tikv.Close()
 
-	common := append(without(args, dropped), "--engine", "tikv", "--pd-endpoints", tikv.PDAddr, "--leader-lease", leaderLease)
+	common := append(without(args, dropped), "--engine", "tikv", "--pd-endpoints", pd, "--leader-lease", leaderLease,
+		"--key-prefix", fmt.Sprintf("orlop-test/%016x/", rand.Uint64()))
 	if splits := os.Getenv(splitsVariable); splits != "" {
 		common = append(common, "--initial-partition-splits", splits)
 	}
@@ -104,6 +105,16 @@ func run(args []string) (int, error) {
 		}
 	}
 	return 0, nil
+}
+
+func startTikv() (*server.Server, error) {
+	stderr := zapcore.Lock(os.Stderr)
+	logger, properties, err := log.InitLoggerWithWriteSyncer(&log.Config{Level: "error"}, stderr, stderr)
+	if err != nil {
+		return nil, err
+	}
+	log.ReplaceGlobals(logger, properties)
+	return server.Start(server.Options{Stores: 1, PDAddr: "127.0.0.1:0", AdminAddr: "127.0.0.1:0"})
 }
 
 // start starts a server that is reached by clients at these URLs, and tells ended when it is gone.
