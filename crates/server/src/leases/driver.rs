@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{Failure, Shutdown};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use lease::ExpiryPace;
+use lease::{ExpiryPace, REVOCATIONS_MAX};
 use model::LeaseId;
 use partition::{Store, SystemFailure};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -19,9 +19,10 @@ use crate::failure;
 /// One step of a revocation deletes at most this many keys, at one revision: as many as a transaction may have
 /// operations, so that a lease with very many keys holds nobody up.
 const KEYS_PER_STEP: usize = 128;
-/// Of expired leases that take several steps, so many steps are under way at a time: a client's write waits for all that share its
-/// batch. Smaller leases, as those of locks and elections, wait for no turn.
-const EXPIRY_STEPS_MAX: usize = 2;
+/// So many keys of expired leases are being deleted at a time: a client's write waits for all that share its batch.
+const EXPIRING_KEYS_MAX: usize = 256;
+/// Leases with so few keys, as those of locks and elections, wait for no turn: all that expire at a time have no more together.
+const FEW_KEYS: usize = EXPIRING_KEYS_MAX / REVOCATIONS_MAX;
 /// How many revocations that clients asked for are under way at a time, beside those of expired leases.
 const REQUESTED_MAX: usize = 256;
 /// How long to wait before a failed revocation is tried again: doubled each time, up to the maximum.
@@ -47,7 +48,7 @@ pub(super) struct Driver {
     store: Store,
     requests: mpsc::Receiver<Request>,
     pace: ExpiryPace,
-    /// [`EXPIRY_STEPS_MAX`] turns; never closed.
+    /// A permit for each of [`EXPIRING_KEYS_MAX`]; never closed.
     turns: Arc<Semaphore>,
     work: FuturesUnordered<BoxFuture<'static, (LeaseId, End)>>,
     under_way: HashMap<LeaseId, UnderWay>,
@@ -72,7 +73,7 @@ impl Driver {
             store,
             requests,
             pace: ExpiryPace::new(),
-            turns: Arc::new(Semaphore::new(EXPIRY_STEPS_MAX)),
+            turns: Arc::new(Semaphore::new(EXPIRING_KEYS_MAX)),
             work: FuturesUnordered::new(),
             under_way: HashMap::new(),
             failures: HashMap::new(),
@@ -137,11 +138,12 @@ impl Driver {
     }
 
     fn begin(&mut self, lease: LeaseId, under_way: UnderWay) {
-        let takes_turns = under_way.expired && self.store.keys.attached_count(lease) > KEYS_PER_STEP;
-        let turns = takes_turns.then(|| self.turns.clone());
+        let keys = self.store.keys.attached_count(lease);
+        let of_a_step = u32::try_from(keys.min(KEYS_PER_STEP)).expect("a step has few keys");
+        let turns = (under_way.expired && keys > FEW_KEYS).then(|| (self.turns.clone(), of_a_step));
         self.under_way.insert(lease, under_way);
         let store = self.store.clone();
-        self.work.push(async move { (lease, revoke(&store, lease, turns.as_deref()).await) }.boxed());
+        self.work.push(async move { (lease, revoke(&store, lease, turns).await) }.boxed());
     }
 
     fn ended(&mut self, lease: LeaseId, end: End) {
@@ -186,16 +188,16 @@ impl Driver {
     }
 }
 
-/// Marks the lease, deletes its keys in steps, each in its turn where there are `turns`, then lets it vanish. May be done again from
+/// Marks the lease, deletes its keys in steps, each with so many permits of `turns`, then lets it vanish. May be done again from
 /// any point.
-async fn revoke(store: &Store, lease: LeaseId, turns: Option<&Semaphore>) -> End {
+async fn revoke(store: &Store, lease: LeaseId, turns: Option<(Arc<Semaphore>, u32)>) -> End {
     match store.system.begin_revoke(lease).await {
         Ok(()) => {}
         Err(SystemFailure::LeaseNotFound) => return End::Unknown,
         Err(failure) => return End::Failed(failure::system(failure)),
     }
     loop {
-        let _turn = OptionFuture::from(turns.map(Semaphore::acquire)).await;
+        let _turn = OptionFuture::from(turns.as_ref().map(|(turns, keys)| turns.acquire_many(*keys))).await;
         match store.keys.delete_attached(lease, KEYS_PER_STEP).await {
             Ok(detached) if detached.left == 0 => break,
             // Nothing can be attached any more, so that the steps come to an end.

@@ -83,10 +83,19 @@ async fn leases_that_expire_together_all_end() {
 
 #[tokio::test]
 async fn large_leases_that_expire_together_do_not_fill_the_batches() {
+    expire_together(6, 130).await;
+}
+
+#[tokio::test]
+async fn nor_do_many_leases_that_take_one_step_each() {
+    expire_together(40, 20).await;
+}
+
+async fn expire_together(leases: i64, keys: usize) {
     let server = TestServer::start().await;
-    for n in 1..=6 {
+    for n in 1..=leases {
         let lease = grant(&server, n, 10).await;
-        for key in 0..130 {
+        for key in 0..keys {
             put_on(&server, lease, &format!("k{n}/{key}")).await;
         }
     }
