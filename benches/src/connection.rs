@@ -3,12 +3,13 @@
 use std::io;
 use std::pin::pin;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures_util::TryFutureExt;
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Method, Request, Uri, header};
 use prost::Message;
+use proto::codec::{PREFIX_BYTES, framed};
 use thiserror::Error;
 use tokio::net::TcpStream;
 
@@ -24,6 +25,8 @@ pub(crate) enum CallError {
     Broken(#[from] h2::Error),
     #[error("the server ended the call without a message")]
     NoMessage,
+    #[error("the request cannot be encoded: {0}")]
+    Encode(#[from] tonic::Status),
     #[error("the answer cannot be decoded: {0}")]
     Decode(#[from] prost::DecodeError),
 }
@@ -40,8 +43,6 @@ impl CallError {
 const WINDOW_BYTES: u32 = 1 << 30;
 /// Calls of one connection at a time, above every number of clients that a load has.
 const STREAMS_MAX: usize = 4096;
-/// A gRPC message's flag and length.
-const PREFIX_BYTES: usize = 5;
 
 /// One connection to a server. Its methods may be called by many tasks at a time.
 #[derive(Clone)]
@@ -105,7 +106,7 @@ impl Connection {
         let mut sender = self.sender.clone().ready().await?;
         let (response, mut send) = sender.send_request(request, false)?;
         if let Some(message) = only {
-            send.send_data(framed(message), true)?;
+            send.send_data(framed(message)?, true)?;
         }
         Ok(Stream { send, response: Some(response), body: None, received: BytesMut::new() })
     }
@@ -122,7 +123,7 @@ pub(crate) struct Stream {
 impl Stream {
     /// Sends one more message.
     pub(crate) fn send<Q: Message>(&mut self, message: &Q) -> Result<(), CallError> {
-        Ok(self.send.send_data(framed(message), false)?)
+        Ok(self.send.send_data(framed(message)?, false)?)
     }
 
     /// The next message, decoded; nothing when the call has ended well.
@@ -162,17 +163,6 @@ impl Stream {
             }
         }
     }
-}
-
-/// The message as gRPC sends it.
-fn framed<Q: Message>(message: &Q) -> Bytes {
-    let length = message.encoded_len();
-    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
-    bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    // The room is there.
-    let _ = message.encode(&mut bytes);
-    bytes.freeze()
 }
 
 /// An error, if these headers or trailers have one.

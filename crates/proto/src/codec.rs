@@ -2,6 +2,7 @@
 
 use std::marker::PhantomData;
 
+use bytes::{BufMut, Bytes};
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
@@ -12,6 +13,22 @@ use tonic_prost::{ProstCodec, ProstDecoder};
 const BUFFER_BYTES: usize = 1 << 10;
 /// A stream sends what it has when that has reached this size: tonic's own value.
 const YIELD_BYTES: usize = 32 << 10;
+
+/// Whether a message is compressed, and its length: before each message ("Length-Prefixed-Message" in gRPC's PROTOCOL-HTTP2.md).
+pub const PREFIX_BYTES: usize = 5;
+
+/// A message behind its prefix, in room of its size. Fails for one of 4 GiB or more.
+pub fn framed(message: &impl Message) -> Result<Bytes, Status> {
+    let length = message.encoded_len();
+    let stated = u32::try_from(length).map_err(|_| Status::internal("the message is too long"))?;
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.put_u8(0);
+    bytes.put_u32(stated);
+    message
+        .encode(&mut bytes)
+        .map_err(|error| Status::internal(format!("could not encode the message: {error}")))?;
+    Ok(bytes.into())
+}
 
 /// As [`ProstCodec`], with small buffers that grow at once to what a message needs.
 #[derive(Debug, Clone)]

@@ -11,13 +11,14 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri, header};
 use http_body_util::Full;
 use prost::Message;
+use proto::codec::framed;
 use proto::service::kv_server::{Kv, KvServer};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 
-use super::message::{framed, gathered, message_of, whole_answer};
+use super::message::{gathered, message_of, whole_answer};
 use super::services::Answering;
 use crate::backend::Backend;
 use crate::peer::forward::{DELETE_RANGE, PUT, TXN};

@@ -1,15 +1,11 @@
 //! Bodies with one message, by gRPC's framing ("Length-Prefixed-Message" in its PROTOCOL-HTTP2.md).
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use http::HeaderMap;
 use http_body::Body as HttpBody;
 use http_body_util::{BodyExt, Full};
-use prost::Message;
-use tonic::Status;
+use proto::codec::PREFIX_BYTES;
 use tonic::body::Body;
-
-/// Whether a message is compressed, and its length: before each message.
-pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// All that a client says, in memory of its own, of at most twice its length. The body has to bound that length.
 ///
@@ -31,20 +27,6 @@ pub(crate) fn message_of(mut body: Bytes) -> Option<Bytes> {
     }
     let (compressed, length) = (body.get_u8(), body.get_u32());
     (compressed == 0 && u32::try_from(body.len()) == Ok(length)).then_some(body)
-}
-
-/// A message behind its prefix, in room of its size.
-pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
-    let length = message.encoded_len();
-    let stated =
-        u32::try_from(length).map_err(|_| Status::internal("the answer is too long for a message"))?;
-    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-    bytes.put_u8(0);
-    bytes.put_u32(stated);
-    message
-        .encode(&mut bytes)
-        .map_err(|error| Status::internal(format!("could not encode the answer: {error}")))?;
-    Ok(bytes.into())
 }
 
 /// The body of an answer that is there as a whole. An error has none, and says all in its headers.

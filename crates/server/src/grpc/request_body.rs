@@ -5,9 +5,9 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
 use prometheus_client::metrics::counter::Counter;
+use proto::codec::PREFIX_BYTES;
 use tonic::Status;
 
-use super::message::PREFIX_BYTES;
 use crate::clients::Call;
 
 /// The body of a gRPC request that reads along: it counts messages and refuses one that is too large at its first

@@ -19,6 +19,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request, Response, Uri, Version, header};
 use http_body_util::{BodyExt, Full, Limited};
 use partition::UserKeys;
+use proto::codec::PREFIX_BYTES;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 use tonic::body::Body;
@@ -26,8 +27,9 @@ use tracing::{debug, warn};
 
 use super::{Connection, Peers, Route, answers, caller, packed};
 use crate::error::EtcdError;
-use crate::grpc::message::{PREFIX_BYTES, gathered, whole_answer};
+use crate::grpc::message::{gathered, whole_answer};
 use crate::trace;
+use keyed::Keyed;
 use passed::Passed;
 use tries::Tries;
 use turns::in_turn;
@@ -205,7 +207,7 @@ impl Forwarding<'_> {
         let mut asks_owner = true;
         loop {
             // Looked up each time: a partition may be split meanwhile.
-            let place = self.place_of(head.uri.path(), &body);
+            let Keyed { place, brings_little } = self.keyed(head.uri.path(), &body);
             let owner = place.filter(|_| asks_owner).and_then(|place| self.to_owner(place));
             // If that is not the owner after all, the leader knows who is, or is it again.
             asks_owner = owner.is_none();
@@ -230,7 +232,7 @@ impl Forwarding<'_> {
                     }
                 }
                 Route::There(connection) => {
-                    (self.send(&head, &body, (&connection, late)).await?, Forwarded::Answered)
+                    (self.send(&head, &body, brings_little, (&connection, late)).await?, Forwarded::Answered)
                 }
                 Route::Nowhere => return Err(EtcdError::Unhealthy.into()),
             };
@@ -243,12 +245,6 @@ impl Forwarding<'_> {
                 _ => {}
             }
         }
-    }
-
-    /// The partition that a call is about, where such a one may have another owner than the leader.
-    fn place_of(&self, path: &str, body: &Bytes) -> Option<usize> {
-        let has_owner = self.peers.has_owners() && is_keyed(path);
-        has_owner.then(|| keyed::place_of(self, path, body)).flatten()
     }
 
     /// Where the owner of a partition is, if that is not the leader, as far as this process knows.
@@ -264,10 +260,11 @@ impl Forwarding<'_> {
         &self,
         head: &Parts,
         body: &Bytes,
+        brings_little: bool,
         (connection, late): (&Connection, Duration),
     ) -> Result<Option<Response<Body>>, Status> {
         let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
-        let sending = self.exchange(head, body, connection);
+        let sending = self.exchange(head, body, connection, brings_little && goes_together(head, body));
         let sent = match may_take_long {
             // An end that is not there shows in the connection.
             true => sending.await,
@@ -302,8 +299,9 @@ impl Forwarding<'_> {
         head: &Parts,
         body: &Bytes,
         connection: &Connection,
+        goes_together: bool,
     ) -> Result<Response<Body>, Unsent> {
-        if let Some(queue) = goes_together(head, body).then(|| self.peers.together(connection)).flatten() {
+        if let Some(queue) = goes_together.then(|| self.peers.together(connection)).flatten() {
             let mut headers = HeaderMap::new();
             self.say(&mut headers, head);
             return queue.send(head.uri.path(), headers, body.clone()).await;
@@ -387,12 +385,12 @@ impl Forwarding<'_> {
     }
 }
 
-/// Whether a call can go with others: a change of keys that is not large, nor its answer, of a client of this server that has
+/// Whether a call with a small answer can go with others: one that is not large itself, of a client of this server that has
 /// said nothing which the other end would need.
 fn goes_together(head: &Parts, body: &Bytes) -> bool {
     let is_small = body.len() <= packed::BODY_BYTES_MAX;
     let says_nothing = !head.headers.contains_key("grpc-encoding") && !caller::is_others(&head.extensions);
-    is_small && says_nothing && keyed::brings_little(head.uri.path(), body)
+    is_small && says_nothing
 }
 
 /// Of the headers of a call, those that go on to another member.

@@ -1,9 +1,9 @@
-//! Which partition a call is about.
+//! Which partition a call is about, and how much it brings back.
 
 use bytes::Bytes;
 use model::{Op, Txn};
 use prost::Message;
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest, request_op};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
 use super::{DELETE_RANGE, Forwarding, PUT, TXN};
 use crate::convert::from_proto;
@@ -12,65 +12,64 @@ use crate::grpc::message::message_of;
 /// So many values may be in an answer that others wait behind: Kubernetes' transactions have one or two.
 const FEW_VALUES: usize = 8;
 
-/// The only partition that a call touches, by its place. `None` when it touches several, or cannot be read here: the leader
-/// carries out the one and answers the other.
-pub(super) fn place_of(forwarding: &Forwarding<'_>, path: &str, body: &Bytes) -> Option<usize> {
+/// What decides on a call's way.
+#[derive(Default)]
+pub(super) struct Keyed {
+    /// The only partition that it touches, by its place, where that may have another owner than the leader. `None` also when it
+    /// touches several, or cannot be read here: the leader carries out the one and answers the other.
+    pub(super) place: Option<usize>,
+    /// Whether it changes keys and its answer has at most a few values: others may have to wait behind it.
+    pub(super) brings_little: bool,
+}
+
+impl Forwarding<'_> {
+    /// Reads a call. What it decodes to is not kept while it waits: that may take a hundred times its bytes.
+    pub(super) fn keyed(&self, path: &str, body: &Bytes) -> Keyed {
+        let Some(txn) = txn_of(path, body, self.max_txn_ops) else { return Keyed::default() };
+        let place = self.peers.has_owners().then(|| self.keys.place_of(&txn)).flatten();
+        Keyed { place, brings_little: brings_little(&txn) }
+    }
+}
+
+fn txn_of(path: &str, body: &Bytes, max_txn_ops: usize) -> Option<Txn> {
     let message = message_of(body.clone())?;
-    let txn = match path {
-        PUT => Txn::only(Op::Put(from_proto::put(PutRequest::decode(message).ok()?).ok()?)),
+    match path {
+        PUT => Some(Txn::only(Op::Put(from_proto::put(PutRequest::decode(message).ok()?).ok()?))),
         DELETE_RANGE => {
-            Txn::only(Op::Delete(from_proto::delete(DeleteRangeRequest::decode(message).ok()?).ok()?))
+            Some(Txn::only(Op::Delete(from_proto::delete(DeleteRangeRequest::decode(message).ok()?).ok()?)))
         }
-        _ => from_proto::txn(TxnRequest::decode(message).ok()?, forwarding.max_txn_ops).ok()?,
-    };
-    forwarding.keys.place_of(&txn)
-}
-
-/// Whether a call changes keys and its answer has at most a few values: others may have to wait behind it.
-pub(super) fn brings_little(path: &str, body: &Bytes) -> bool {
-    let values = match path {
-        PUT => Some(1),
-        DELETE_RANGE => decoded(body).and_then(|request| values_of_delete(&request)),
-        TXN => decoded(body).and_then(|request: TxnRequest| values_of_txn(&request)),
+        TXN => from_proto::txn(TxnRequest::decode(message).ok()?, max_txn_ops).ok(),
         _ => None,
-    };
-    values.is_some_and(|values| values <= FEW_VALUES)
+    }
 }
 
-fn decoded<T: Message + Default>(body: &Bytes) -> Option<T> {
-    T::decode(message_of(body.clone())?).ok()
+fn brings_little(txn: &Txn) -> bool {
+    values_of(txn).is_some_and(|values| values <= FEW_VALUES)
 }
 
 /// How many values the answer has at most; `None` where that depends on the keys that there are.
-fn values_of_txn(txn: &TxnRequest) -> Option<usize> {
-    let mut ops = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref());
-    ops.try_fold(0, |values: usize, op| {
-        let more = match op {
-            request_op::Request::RequestPut(_) => 1,
-            request_op::Request::RequestRange(range) => {
-                (range.range_end.is_empty() || range.count_only).then_some(1)?
-            }
-            request_op::Request::RequestDeleteRange(delete) => values_of_delete(delete)?,
-            request_op::Request::RequestTxn(txn) => values_of_txn(txn)?,
-        };
-        Some(values + more)
-    })
-}
-
-fn values_of_delete(delete: &DeleteRangeRequest) -> Option<usize> {
-    (delete.range_end.is_empty() || !delete.prev_kv).then_some(1)
+fn values_of(txn: &Txn) -> Option<usize> {
+    let values = |op: &Op| match op {
+        Op::Put(_) => Some(1),
+        Op::Range(op) => (op.range.is_single() || op.count_only).then_some(1),
+        Op::Delete(op) => (op.range.is_single() || !op.return_previous).then_some(1),
+        Op::Txn(txn) => values_of(txn),
+    };
+    txn.success.iter().chain(&txn.failure).map(values).sum()
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::etcdserverpb::{RangeRequest, RequestOp};
+    use proto::etcdserverpb::{RangeRequest, RequestOp, request_op};
 
     use super::*;
 
     fn body(message: &impl Message) -> Bytes {
-        let message = message.encode_to_vec();
-        let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-        [&[0][..], &length, &message].concat().into()
+        proto::codec::framed(message).unwrap()
+    }
+
+    fn brings_little(path: &str, body: &Bytes) -> bool {
+        txn_of(path, body, 128).is_some_and(|txn| super::brings_little(&txn))
     }
 
     #[test]
@@ -101,6 +100,7 @@ mod tests {
                 && brings_little(DELETE_RANGE, &delete(b"b", false))
         );
         assert!(!brings_little(DELETE_RANGE, &delete(b"b", true)));
-        assert!(brings_little(PUT, &Bytes::new()) && !brings_little(TXN, &Bytes::from_static(b"x")));
+        let put = PutRequest { key: "a".into(), ..PutRequest::default() };
+        assert!(brings_little(PUT, &body(&put)) && !brings_little(TXN, &Bytes::from_static(b"x")));
     }
 }

@@ -4,7 +4,7 @@ use http::{Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{Forwarding, answers, whole};
+use super::{Forwarding, Keyed, answers, whole};
 use crate::peer::Route;
 
 impl Forwarding<'_> {
@@ -28,10 +28,11 @@ impl Forwarding<'_> {
         if !answers::says_not_leading(here.headers()) || answers::was_passed_on(&head.headers) {
             return Ok(here);
         }
-        let owner = self.place_of(head.uri.path(), &body).and_then(|place| self.to_owner(place));
+        let Keyed { place, brings_little } = self.keyed(head.uri.path(), &body);
+        let owner = place.and_then(|place| self.to_owner(place));
         let Some(Route::There(connection)) = owner else { return Ok(here) };
         answers::mark_passed_on(&mut head.headers);
-        let there = self.send(&head, &body, (&connection, late)).await?;
+        let there = self.send(&head, &body, brings_little, (&connection, late)).await?;
         // Who asked looks for the owner anew.
         Ok(there.unwrap_or(here))
     }

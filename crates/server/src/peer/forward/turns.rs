@@ -2,11 +2,10 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, Fuse, StreamExt};
 use http_body::Frame;
 use http_body_util::{BodyDataStream, BodyExt, StreamBody};
+use proto::codec::PREFIX_BYTES;
 use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::body::Body;
-
-use crate::grpc::message::PREFIX_BYTES;
 
 /// The messages of such streams have a few bytes: a client that sends a larger one does not get to fill the memory.
 const LARGEST_MESSAGE: usize = 64 << 10;
