@@ -676,6 +676,40 @@ async fn a_leader_whose_address_belongs_to_another_cluster_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_alone_does_not_reach_a_store_of_tikv_gives_way() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let region = cluster.region_of_keys();
+    let [mut leader] = members_with(&cluster.second_entrance(), ["a"], &[PATIENT]).await;
+    let other = Member::start_with(&cluster, "b", &[PATIENT]);
+    other.ready().await;
+    let channel = other.connect().await;
+    put(&channel, "before", "1").await.unwrap();
+    cluster.admin(&format!("/cut?region={region}"));
+    while put(&channel, "after", "1").await.is_err() {
+        pause().await;
+    }
+    assert!(other.leads().await);
+    assert_eq!(get(&channel, "before").await.as_deref(), Some("1"));
+    leader.program.log_line("does not reach a part of TiKV which the server b does");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let region = cluster.region_of_keys();
+    let [mut leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let (channel, term) = (other.connect().await, leader.status().await.raft_term);
+    cluster.admin(&format!("/stop?region={region}"));
+    put(&channel, "key", "1").await.unwrap_err();
+    leader.program.log_line("no other server reaches that part of TiKV either");
+    cluster.admin(&format!("/transfer?region={region}"));
+    while put(&channel, "key", "2").await.is_err() {
+        pause().await;
+    }
+    assert_eq!(leader.status().await.raft_term, term);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_the_others_do_not_reach_gives_way_to_one_that_they_do() {
     let cluster = Cluster::start();
     let nowhere = format!("--advertise-peer-urls=http://{}", free_address());

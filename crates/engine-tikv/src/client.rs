@@ -6,18 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tikv_client::TransactionClient;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::error::text;
-use crate::limits::{CONNECT_TIME_MAX, MESSAGE_BYTES_MAX, READ_TIME_MAX, REQUEST_TIME_MAX};
+use crate::limits::{MESSAGE_BYTES_MAX, READ_TIME_MAX, REQUEST_TIME_MAX};
 use crate::pd::Pd;
 use crate::retry::Tries;
 
@@ -28,8 +25,7 @@ pub(crate) struct Client {
     pd: Arc<Pd>,
 }
 
-/// Another one that is being made, or was made last. It goes on when nobody waits for it any more: with a machine of PD
-/// that is off, that takes minutes. It ends with this.
+/// Another one that is being made, or was made last. It goes on when nobody waits for it any more, and ends with this.
 struct Renewing {
     /// Closed when it is over.
     over: watch::Receiver<()>,
@@ -45,7 +41,7 @@ struct Made {
 impl Client {
     /// Connects with the cluster; the error says why not.
     pub(crate) async fn connect(config: &Config, pd: Arc<Pd>) -> Result<Client, String> {
-        let made = make(config.clone()).await?;
+        let made = make(config, &pd).await?;
         Ok(Client { now: Arc::new(RwLock::new(made)), renewing: Mutex::default(), pd })
     }
 
@@ -68,7 +64,7 @@ impl Client {
         };
         // Nothing is ever sent: it changes when it is closed.
         if timeout(READ_TIME_MAX, over.changed()).await.is_err() {
-            warn!("still connecting with TiKV: a member of PD does not answer");
+            warn!("still connecting with TiKV: PD has no leader that answers");
         }
     }
 
@@ -85,8 +81,7 @@ impl Renewing {
         let mut task = JoinSet::new();
         task.spawn(async move {
             let _under_way = under_way;
-            await_leader(&config, &pd).await;
-            match make(config).await {
+            match make_in_time(&config, &pd).await {
                 Ok(made) => {
                     info!("connected with TiKV anew: over the old connections something was tried in vain");
                     *now.write() = made;
@@ -102,41 +97,21 @@ impl Renewing {
     }
 }
 
-/// Those of PD's members that take a connection now; all of them if none does. `tikv-client` 0.4 asks one after the other, and
-/// waits for a machine that is off until the operating system gives it up.
-async fn reachable(endpoints: &[String]) -> Vec<String> {
-    let takes_connections =
-        |endpoint: &String| timeout(REQUEST_TIME_MAX, TcpStream::connect(endpoint.clone()));
-    let tried = join_all(endpoints.iter().map(takes_connections)).await;
-    let taken = endpoints.iter().zip(tried).filter(|(_, tried)| matches!(tried, Ok(Ok(_))));
-    let taken: Vec<_> = taken.map(|(endpoint, _)| endpoint.clone()).collect();
-    if taken.is_empty() { endpoints.to_vec() } else { taken }
-}
-
-/// Waits until PD has a leader that answers. Its members name one that is gone for some ten seconds more, and `tikv-client` then waits
-/// for that one until the operating system gives it up.
-async fn await_leader(config: &Config, pd: &Pd) {
-    let mut tries = Tries::new(&*config.clock, CONNECT_TIME_MAX);
-    while let Err(reason) = pd.region_of(&[]).await {
-        debug!(%reason, "PD has no leader that answers");
-        if !tries.again().await {
-            return;
+/// Tries for as long as a read does: PD takes some seconds to elect a leader.
+async fn make_in_time(config: &Config, pd: &Pd) -> Result<Made, String> {
+    let mut tries = Tries::new(&*config.clock, READ_TIME_MAX);
+    loop {
+        let made = make(config, pd).await;
+        if made.is_ok() || !tries.again().await {
+            return made;
         }
     }
 }
 
-async fn make(config: Config) -> Result<Made, String> {
+async fn make(config: &Config, pd: &Pd) -> Result<Made, String> {
     let at = config.clock.now();
-    let mut settings = tikv_client::Config::default()
+    let settings = tikv_client::Config::default()
         .with_timeout(REQUEST_TIME_MAX)
         .with_grpc_max_decoding_message_size(MESSAGE_BYTES_MAX);
-    if let Some(tls) = &config.tls {
-        settings = settings.with_security(&tls.ca_file, &tls.cert_file, &tls.key_file);
-    }
-    let endpoints = reachable(&config.pd_endpoints).await;
-    let connecting = TransactionClient::new_with_config(endpoints, settings);
-    match timeout(CONNECT_TIME_MAX, connecting).await {
-        Ok(connected) => Ok(Made { client: connected.map_err(|error| text(&error))?, at }),
-        Err(_) => Err("it did not answer in time".to_owned()),
-    }
+    Ok(Made { client: pd.new_client(settings).await.map_err(|error| error.to_string())?, at })
 }

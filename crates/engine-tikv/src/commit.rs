@@ -50,7 +50,7 @@ impl Shared {
                 Outcome::Taken(key) => return Err(CommitError::Conflict { key }),
                 Outcome::Unknown(reason) => {
                     if tries.is_over() {
-                        self.in_vain(&tries).await;
+                        self.in_vain(&tries, keys(batch)).await;
                     }
                     return Err(CommitError::Undetermined(reason));
                 }
@@ -65,17 +65,21 @@ impl Shared {
             };
             debug!(reason, "a transaction was not applied");
             if !tries.again().await {
-                self.in_vain(&tries).await;
+                self.in_vain(&tries, keys(batch)).await;
                 return Err(CommitError::Unavailable(reason));
             }
         }
     }
 
     async fn commit_once(&self, batch: &Batch, tries: &mut Tries<'_>) -> Outcome {
-        let mut txn = match tries.run(self.filled(batch)).await {
+        let begun = self.config.clock.now();
+        let mut txn = match tries.run_once(self.filled(batch)).await {
             Ok(Ok(txn)) => txn,
             Ok(Err(error)) => return Outcome::NotApplied(Cause::Other(text(&error))),
-            Err(_) => return Outcome::NotApplied(Cause::Other("PD gave no timestamp in time".to_owned())),
+            Err(_) => {
+                self.took_too_long(tries, begun).await;
+                return Outcome::NotApplied(Cause::Other("PD gave no timestamp in time".to_owned()));
+            }
         };
         let begun = self.config.clock.now();
         let error = match tries.run_once(txn.commit()).await {
@@ -195,9 +199,9 @@ impl Shared {
 
     /// Clears orphaned locks from the keys of the batch.
     async fn clear_the_way(&self, batch: &Batch) {
-        let mut keys: Vec<&Bytes> = batch.writes.iter().map(Write::key).collect();
+        let mut keys = keys(batch);
         keys.sort_unstable();
-        self.clear_orphans(keys.into_iter().map(|key| alone(key)).collect()).await;
+        self.clear_orphans(keys.into_iter().map(alone).collect()).await;
     }
 }
 
@@ -231,6 +235,10 @@ fn cause(error: &Error) -> Cause {
 fn primary(batch: &Batch) -> Option<&Write> {
     let insert = batch.writes.iter().find(|write| matches!(write, Write::Insert(..)));
     insert.or_else(|| batch.writes.first())
+}
+
+fn keys(batch: &Batch) -> Vec<&[u8]> {
+    batch.writes.iter().map(|write| write.key().as_ref()).collect()
 }
 
 fn inserts(batch: &Batch) -> impl Iterator<Item = &Bytes> {

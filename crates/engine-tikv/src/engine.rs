@@ -54,8 +54,6 @@ impl TikvEngine {
         let pd = Arc::new(Pd::new(&config)?);
         let endpoints = config.pd_endpoints.join(",");
         let unreachable = |reason| ConnectError::Unreachable { endpoints: endpoints.clone(), reason };
-        // Asked first: it gives up quickly, and says why.
-        pd.region_of(&[]).await.map_err(|error| unreachable(error.to_string()))?;
         let client = Client::connect(&config, Arc::clone(&pd)).await.map_err(unreachable)?;
         let shared = Shared::new(config, client, pd);
         let now = shared.timestamp().await.map_err(unreachable)?;
@@ -143,6 +141,10 @@ impl Engine for TikvEngine {
             self.shared.settle_span(span).await?;
         }
         Ok(())
+    }
+
+    fn take_unreached(&self) -> Vec<Bytes> {
+        self.shared.unreached.take()
     }
 
     /// What this process has committed since it connected, in bytes of keys and values: the cluster does not say what a

@@ -34,6 +34,7 @@ mod shared;
 mod snapshot;
 #[cfg(all(test, feature = "cluster-tests"))]
 mod tests;
+mod unreached;
 
 pub use config::{Collecting, Config, ConfigError, Tls};
 pub use engine::{ConnectError, TikvEngine};

@@ -11,8 +11,8 @@ pub(crate) const RENEW_AGAIN_AFTER: Duration = Duration::from_secs(2);
 pub(crate) const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long finding out what became of a commit may take.
 pub(crate) const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long making a client may take. `tikv-client` asks all members of PD in turn, and Linux gives a machine that is off two minutes.
-pub(crate) const CONNECT_TIME_MAX: Duration = Duration::from_secs(300);
+/// How long making a client may take, after PD's leader has just answered.
+pub(crate) const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a read tries.
 pub(crate) const READ_TIME_MAX: Duration = Duration::from_secs(10);
 /// How many regions are cleared of locks at the same time.
@@ -39,6 +39,9 @@ pub(crate) const PORTION_RECORDS_MIN: usize = 4;
 /// How many regions, or portions of keys, one read asks at the same time. What it holds beside its answer is about so many
 /// times [`PORTION_BYTES`], and never more than so many times [`MESSAGE_BYTES_MAX`].
 pub(crate) const READ_WIDTH_MAX: usize = 4;
+
+/// Keys that are remembered of what was tried in vain.
+pub(crate) const UNREACHED_KEYS_MAX: usize = 256;
 
 /// Locks that one scan for them brings back.
 pub(crate) const LOCKS_PER_SCAN: u32 = 1024;

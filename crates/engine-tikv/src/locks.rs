@@ -36,7 +36,7 @@ impl Shared {
         let mut rest = Some(span.clone());
         while let Some(span) = rest {
             let pieces = self.pieces(&span, Direction::Forward, CLEAR_WIDTH_MAX).await?;
-            let clearing = pieces.iter().map(|piece| self.clear_piece(span_range(piece), until));
+            let clearing = pieces.iter().map(|piece| self.clear_piece(piece, until));
             try_join_all(clearing).await.map_err(ReadError::Unavailable)?;
             let reached = pieces.last().and_then(|piece| piece.end.clone());
             rest = reached.map(|start| KeySpan { start, end: span.end }).filter(|rest| !is_empty(rest));
@@ -44,10 +44,10 @@ impl Shared {
         Ok(())
     }
 
-    async fn clear_piece(&self, range: BoundRange, until: &Timestamp) -> Result<(), String> {
+    async fn clear_piece(&self, piece: &KeySpan, until: &Timestamp) -> Result<(), String> {
         let all = self.tries(CLEAR_TIME_MAX);
         loop {
-            match self.clear_for_a_while(&range, until).await {
+            match self.clear_for_a_while(piece, until).await {
                 Err(_) if !all.is_over() => {}
                 cleared => return cleared,
             }
@@ -56,12 +56,12 @@ impl Shared {
 
     /// As long as a read tries. What that is not enough for goes on over new connections: `tikv-client` does not forget a store that
     /// it has never reached. Locks that were cleared stay cleared.
-    async fn clear_for_a_while(&self, range: &BoundRange, until: &Timestamp) -> Result<(), String> {
+    async fn clear_for_a_while(&self, piece: &KeySpan, until: &Timestamp) -> Result<(), String> {
         let mut tries = self.tries(READ_TIME_MAX);
         loop {
             let options = ResolveLocksOptions { async_commit_only: false, batch_size: LOCKS_PER_SCAN };
             let client = self.client.now();
-            let clearing = client.cleanup_locks(range.clone(), until, options);
+            let clearing = client.cleanup_locks(span_range(piece), until, options);
             let reason = match tries.run(clearing).await {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(error)) => {
@@ -71,7 +71,7 @@ impl Shared {
                 Err(_) => "clearing locks took too long".to_owned(),
             };
             if !tries.again().await {
-                self.in_vain(&tries).await;
+                self.in_vain(&tries, vec![&piece.start]).await;
                 return Err(reason);
             }
         }
@@ -114,7 +114,7 @@ impl Shared {
                 continue;
             }
             debug!(transaction = lock.lock_version, "clearing a lock that its owner has left behind");
-            self.clear_piece(span_range(&alone(&lock.key)), &numbered(lock.lock_version)).await?;
+            self.clear_piece(&alone(&lock.key), &numbered(lock.lock_version)).await?;
             cleared.push(lock.lock_version);
         }
         Ok(())
@@ -148,7 +148,7 @@ impl Shared {
                 Err(_) => "looking at the primary key took too long".to_owned(),
             };
             if !tries.again().await {
-                self.in_vain(&tries).await;
+                self.in_vain(&tries, vec![primary]).await;
                 return Err(reason);
             }
         }

@@ -2,15 +2,18 @@
 
 mod codec;
 mod messages;
+mod signpost;
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message;
 use thiserror::Error;
-use tikv_client::SecurityManager;
+use tikv_client::{SecurityManager, TransactionClient};
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 use tonic::client::Grpc;
 use tonic::codec::ProstCodec;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -23,7 +26,7 @@ use self::messages::{
     UpdateGcSafePointResponse, UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
 };
 use crate::config::{Config, ConfigError, Tls};
-use crate::limits::{REGIONS_PER_ASK, REQUEST_TIME_MAX};
+use crate::limits::{CONNECT_TIME_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX};
 
 /// Above every key, and every border of a region, that a cluster really has.
 pub(crate) const HIGHEST_KEY: [u8; 64] = [0xff; 64];
@@ -44,6 +47,7 @@ pub(crate) struct Pd {
 
 #[derive(Clone)]
 struct Leader {
+    url: String,
     channel: Channel,
     cluster_id: u64,
 }
@@ -104,6 +108,20 @@ impl Pd {
             leader: Mutex::new(None),
             cluster_id: OnceLock::new(),
         })
+    }
+
+    /// A new client of the cluster, if PD has a leader that answers now.
+    pub(crate) async fn new_client(
+        &self,
+        settings: tikv_client::Config,
+    ) -> Result<TransactionClient, PdError> {
+        // Members name a leader that is gone for some seconds more, and one that has resigned says so when it is asked.
+        self.region_of(&[]).await?;
+        let leader = self.leader().await?;
+        match timeout(CONNECT_TIME_MAX, signpost::connect(&leader, self.tls.as_ref(), settings)).await {
+            Ok(connected) => connected.map_err(|error| PdError(error.to_string())),
+            Err(_) => Err(PdError(format!("{} did not answer in time", leader.url))),
+        }
     }
 
     /// The region that holds `key`.
@@ -202,8 +220,14 @@ impl Pd {
         }
         let security = security(&self.tls).map_err(PdError)?;
         let mut reason = String::new();
+        // All at once: one that hangs costs no time.
+        let mut asked = FuturesUnordered::new();
         for endpoint in &self.endpoints {
-            match leader_from(endpoint, &security).await {
+            let security = &security;
+            asked.push(async move { (endpoint, leader_from(endpoint, security).await) });
+        }
+        while let Some((endpoint, answer)) = asked.next().await {
+            match answer {
                 Ok(leader) if *self.cluster_id.get_or_init(|| leader.cluster_id) != leader.cluster_id => {
                     reason = format!("{endpoint}: it belongs to another cluster than before");
                 }
@@ -233,7 +257,7 @@ async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<Leade
     let mut reason = "the leader has no address".to_owned();
     for url in &leader.client_urls {
         match connect(url, security).await {
-            Ok(channel) => return Ok(Leader { channel, cluster_id }),
+            Ok(channel) => return Ok(Leader { url: url.clone(), channel, cluster_id }),
             Err(error) => reason = format!("{url}: {error}"),
         }
     }
@@ -242,7 +266,7 @@ async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<Leade
 
 async fn connect(address: &str, security: &SecurityManager) -> Result<Channel, PdError> {
     let connecting = security.connect(address, |channel: Channel| channel);
-    match tokio::time::timeout(REQUEST_TIME_MAX, connecting).await {
+    match timeout(REQUEST_TIME_MAX, connecting).await {
         Ok(connected) => connected.map_err(|error| PdError(error.to_string())),
         Err(_) => Err(PdError("no connection in time".to_owned())),
     }
@@ -261,7 +285,7 @@ async fn send<R: Call>(channel: Channel, request: R) -> Result<R::Response, PdEr
             None => Ok(response),
         }
     };
-    match tokio::time::timeout(REQUEST_TIME_MAX, sending).await {
+    match timeout(REQUEST_TIME_MAX, sending).await {
         Ok(sent) => sent,
         Err(_) => Err(PdError(format!("no answer to {} in time", R::PATH))),
     }

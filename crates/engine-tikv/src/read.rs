@@ -256,7 +256,7 @@ impl Shared {
                 let _ = tries.run(self.clear_orphans(spans())).await;
             }
             if !tries.again().await {
-                self.in_vain(&tries).await;
+                self.in_vain(&tries, spans().iter().map(|span| span.start.as_ref()).collect()).await;
                 return Err(Failed::Error(ReadError::Unavailable(reason)));
             }
         }

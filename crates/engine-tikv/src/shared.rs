@@ -12,6 +12,7 @@ use crate::pd::Pd;
 use crate::portion::Portion;
 use crate::regions::Regions;
 use crate::retry::Tries;
+use crate::unreached::Unreached;
 
 /// What the engine and its snapshots have in common.
 pub(crate) struct Shared {
@@ -20,6 +21,7 @@ pub(crate) struct Shared {
     pub(crate) pd: Arc<Pd>,
     pub(crate) regions: Regions,
     pub(crate) portion: Portion,
+    pub(crate) unreached: Unreached,
     /// Bytes of keys and values that this process has committed.
     pub(crate) written_bytes: AtomicU64,
     /// Versions below this timestamp may be missing although their lifetime is not over; 0 where none are.
@@ -37,6 +39,7 @@ impl Shared {
             pd,
             regions: Regions::default(),
             portion: Portion::default(),
+            unreached: Unreached::default(),
             written_bytes: AtomicU64::new(0),
             held_from: AtomicU64::new(0),
             held_at: AtomicU64::new(0),
@@ -57,8 +60,9 @@ impl Shared {
         Tries::new(&*self.config.clock, length)
     }
 
-    /// Something was tried for its whole time.
-    pub(crate) async fn in_vain(&self, tries: &Tries<'_>) {
+    /// Something was tried for its whole time, at these keys.
+    pub(crate) async fn in_vain(&self, tries: &Tries<'_>, keys: Vec<&[u8]>) {
+        self.unreached.note(keys);
         self.client.renew(&self.config, tries.begun()).await;
     }
 
@@ -74,7 +78,7 @@ impl Shared {
         }
     }
 
-    /// One try, begun at `since`, took too long: it may be one that connects with a store that is not there any more.
+    /// One try, begun at `since`, took too long: it may be one that connects with a store, or asks a PD, that is not there any more.
     pub(crate) async fn took_too_long(&self, tries: &Tries<'_>, since: Duration) {
         let _ = tries.run(self.client.renew(&self.config, since)).await;
     }
@@ -83,14 +87,17 @@ impl Shared {
     pub(crate) async fn timestamp(&self) -> Result<Timestamp, String> {
         let mut tries = self.tries(READ_TIME_MAX);
         loop {
-            let client = self.client.now();
-            let reason = match tries.run(client.current_timestamp()).await {
+            let (client, begun) = (self.client.now(), self.config.clock.now());
+            let reason = match tries.run_once(client.current_timestamp()).await {
                 Ok(Ok(timestamp)) => return Ok(timestamp),
                 Ok(Err(error)) => text(&error),
-                Err(_) => "PD gave no timestamp in time".to_owned(),
+                Err(_) => {
+                    self.took_too_long(&tries, begun).await;
+                    "PD gave no timestamp in time".to_owned()
+                }
             };
             if !tries.again().await {
-                self.in_vain(&tries).await;
+                self.in_vain(&tries, Vec::new()).await;
                 return Err(reason);
             }
         }

@@ -245,6 +245,10 @@ impl Engine for FaultEngine {
         self.inner.verify(at, bytes_max).await
     }
 
+    fn take_unreached(&self) -> Vec<Bytes> {
+        self.inner.take_unreached()
+    }
+
     fn usage(&self) -> Usage {
         self.inner.usage()
     }

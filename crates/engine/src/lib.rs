@@ -81,6 +81,14 @@ pub trait Engine: Send + Sync + 'static {
         Ok(Verified::default())
     }
 
+    /// Keys in the places at which something was last tried in vain for its whole time, unless they were taken before. To read
+    /// them costs next to nothing, in any process, and shows whether that one reaches these places. Cheap: no I/O.
+    ///
+    /// An engine that is on one machine has none.
+    fn take_unreached(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
+
     /// What the engine occupies now. Cheap: no I/O.
     fn usage(&self) -> Usage;
 

@@ -27,6 +27,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base::{Clock, Shutdown, Supervisor, TaskKind};
+use engine::Engine;
 use fleet::{LinkSettings, Member, Members, Peer, Secure};
 use layout::log::Incarnation;
 use model::Revision;
@@ -74,7 +75,7 @@ pub struct Fleet {
 pub enum Departure {
     /// The others do not take it, and would not the next time: the text says why, and what to do.
     Refused(String),
-    /// It led, and no longer heard from enough of the others: somebody else should lead for now.
+    /// It led, and was cut off from too many of the others, or from a part of the engine: somebody else should lead for now.
     CutOff {
         /// How many others it still heard from.
         others: u32,
@@ -115,7 +116,7 @@ impl Peers {
     /// A process that stops goes on following and asking whoever leads until `drained`, when no call is under way any more:
     /// what was begun for clients may need the leader's word.
     pub(crate) fn start(
-        store: &Store,
+        (store, engine): (&Store, Arc<dyn Engine>),
         (config, fleet): (&Config, Fleet),
         (leads, drained): (watch::Receiver<bool>, Shutdown),
         (clock, supervisor, metrics): (Arc<dyn Clock>, Supervisor, Arc<FleetMetrics>),
@@ -218,7 +219,7 @@ impl Peers {
         };
         supervisor.spawn("balance", TaskKind::Essential, forever(balance.run(shutdown.clone())));
         let heartbeat = heartbeat::Heartbeat::new((peers.clone(), store.system.clone()), clock, rank);
-        supervisor.spawn("membership", TaskKind::Essential, heartbeat.run(shutdown));
+        supervisor.spawn("membership", TaskKind::Essential, heartbeat.run(engine, shutdown));
         peers
     }
 

@@ -106,7 +106,7 @@ impl Server {
         let peers = fleet.map(|fleet| {
             let metrics = metrics.fleet.clone();
             Peers::start(
-                &store,
+                (&store, engine.clone()),
                 (&config, fleet),
                 (leases.loaded(), drained.clone()),
                 (clock.clone(), supervisor.clone(), metrics),

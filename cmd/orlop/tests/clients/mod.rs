@@ -163,6 +163,8 @@ const TAKEOVER_DEADLINE: Duration = Duration::from_secs(90);
 /// Says how long after `since` something went on that a server's end had interrupted, and fails the test when that was far too late.
 pub fn went_on(what: &str, since: Duration) {
     let took = SystemClock.now() - since;
-    println!("{what} after {took:?}");
+    // Not by `println!`, of which nothing is shown when the test passes.
+    let test = std::thread::current().name().unwrap_or_default().to_owned();
+    writeln!(std::io::stdout().lock(), "fail-over: {what} after {took:.2?} ({test})").unwrap();
     assert!(took < TAKEOVER_DEADLINE, "{what} only after {took:?}");
 }

@@ -63,6 +63,11 @@ impl Cluster {
         cluster.admin.is_some().then_some(cluster)
     }
 
+    /// The same cluster and keys under other addresses, at which `/cut` takes a store away.
+    pub fn second_entrance(&self) -> Cluster {
+        Cluster { pd: self.admin("/second"), admin: None, prefix: self.prefix.clone(), _server: None }
+    }
+
     /// Asks for a fault; `tikv-server -explain` lists them.
     pub fn admin(&self, path: &str) -> String {
         let (status, answer) = http(self.admin.as_deref().unwrap(), path);

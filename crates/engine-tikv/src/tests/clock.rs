@@ -1,14 +1,13 @@
 //! The clock that all processes share.
 
-use std::net::{SocketAddr, TcpStream};
-use std::sync::Arc;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use engine::{Engine, ReadError};
 use futures_util::FutureExt;
 use socket2::{Domain, Socket, Type};
 
-use super::cluster::{Cluster, PacedClock};
+use super::cluster::Cluster;
 use crate::Config;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,8 +45,21 @@ async fn a_member_of_pd_whose_machine_is_off_keeps_nobody_from_connecting() {
     let address = off.local_addr().unwrap().as_socket().unwrap();
     let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(500)).ok();
     let _waiting: Vec<_> = std::iter::from_fn(connect).collect();
+    connects_beside(&cluster, address).await;
+}
+
+/// The kernel takes connections for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_of_pd_that_hangs_keeps_nobody_from_connecting() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let hangs = TcpListener::bind("127.0.0.1:0").unwrap();
+    connects_beside(&cluster, hangs.local_addr().unwrap()).await;
+}
+
+async fn connects_beside(cluster: &Cluster, member: SocketAddr) {
+    cluster.admin(&format!("/member?url=http://{member}")).await;
     let config = cluster.config();
-    let pd_endpoints = [vec![address.to_string()], config.pd_endpoints.clone()].concat();
+    let pd_endpoints = [vec![member.to_string()], config.pd_endpoints.clone()].concat();
     let connecting = cluster.connect_with(Config { pd_endpoints, ..config });
     let engine = tokio::time::timeout(Duration::from_secs(60), connecting).await.unwrap();
     engine.time().await.unwrap();
@@ -57,15 +69,13 @@ async fn a_member_of_pd_whose_machine_is_off_keeps_nobody_from_connecting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_fell_silent_is_made_anew() {
     let Some(cluster) = Cluster::with_faults() else { return };
-    let config = Config { clock: Arc::new(PacedClock::Fast), ..cluster.config() };
-    let engine = cluster.connect_with(config).await;
+    let engine = cluster.connect().await;
     engine.time().await.unwrap();
     cluster.admin("/silence").await;
-    assert!(matches!(engine.time().await, Err(ReadError::Unavailable(_))));
     engine.time().await.unwrap();
 }
 
-/// With a machine of PD that is off it takes longer than any call waits.
+/// While PD elects a leader it may take longer than a call waits.
 #[tokio::test(flavor = "multi_thread")]
 async fn connecting_anew_goes_on_when_nobody_waits_for_it() {
     let cluster = Cluster::start();

@@ -214,6 +214,10 @@ impl Engine for MeasuredEngine {
         self.engine.verify(at, bytes_max).await
     }
 
+    fn take_unreached(&self) -> Vec<Bytes> {
+        self.engine.take_unreached()
+    }
+
     fn usage(&self) -> Usage {
         self.engine.usage()
     }

@@ -1,12 +1,14 @@
 //! Saying to the leader that this process lives; and, while it leads, keeping the table of those who do.
 
 mod complaining;
+mod probing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use base::{Clock, Shutdown};
+use engine::Engine;
 use fleet::{Member, Refused};
 use partition::System;
 use proto::peer::{JoinRequest, JoinResponse, Refusal};
@@ -17,6 +19,7 @@ use super::convert::{alarm_from_wire, member_to_wire};
 use super::protocol::{self, Spoken};
 use super::{Connection, Departure, Peers, remote};
 use complaining::Complaining;
+use probing::Probing;
 
 /// How often a member speaks in a lease: one message may be late or lost.
 const BEATS_PER_LEASE: u32 = 4;
@@ -50,6 +53,17 @@ pub(crate) enum Left {
         /// Where they should reach it.
         urls: String,
     },
+    /// It does not reach a part of the engine that another one does.
+    #[error(
+        "this server does not reach a part of TiKV which the server {other} does: look at the network between this machine and \
+         TiKV's stores. Until then another server should lead ({error})"
+    )]
+    EngineUnreached {
+        /// Who gets there.
+        other: String,
+        /// What the engine says.
+        error: String,
+    },
 }
 
 pub(crate) struct Heartbeat {
@@ -73,7 +87,8 @@ impl Heartbeat {
         Heartbeat { peers, system, clock, wrong_cluster: 0, rank, reached: Arc::default() }
     }
 
-    pub(crate) async fn run(mut self, shutdown: Shutdown) -> Result<(), Left> {
+    pub(crate) async fn run(mut self, engine: Arc<dyn Engine>, shutdown: Shutdown) -> Result<(), Left> {
+        let probing = Probing { peers: self.peers.clone(), engine, clock: self.clock.clone() };
         let complaining = Complaining {
             peers: self.peers.clone(),
             system: self.system.clone(),
@@ -86,6 +101,7 @@ impl Heartbeat {
                 biased;
                 left = self.beat_on() => left,
                 left = complaining.run() => left,
+                left = probing.run() => left,
             }
         };
         match shutdown.or(member).await {
@@ -218,7 +234,7 @@ impl Heartbeat {
     fn leave(&self, left: &Left) {
         let departure = match left {
             Left::Refused(reason) => Departure::Refused(reason.clone()),
-            Left::CutOff | Left::Unreached { .. } => {
+            Left::CutOff | Left::Unreached { .. } | Left::EngineUnreached { .. } => {
                 Departure::CutOff { others: self.peers.members.lock().others_heard(self.clock.now()) }
             }
         };

@@ -76,7 +76,8 @@ impl Owners {
         self.links.lock().to.get(&member).is_some_and(|link| link.connection().is_some())
     }
 
-    fn connect(&self, member: &Member) -> MemberLink {
+    /// A link of its own to a member.
+    pub(super) fn connect(&self, member: &Member) -> MemberLink {
         MemberLink::to(member, &self.settings, &self.shutdown)
     }
 

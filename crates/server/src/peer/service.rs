@@ -14,7 +14,7 @@ use model::Revision;
 use partition::{FromOwner, ToOwner};
 use proto::peer::{
     CarryOutRequest, CarryOutResponse, ConfirmRequest, ConfirmResponse, FollowRequest, Hello, JoinRequest,
-    JoinResponse, OwnRequest, OwnResponse, Refusal,
+    JoinResponse, OwnRequest, OwnResponse, ProbeRequest, ProbeResponse, Refusal,
 };
 use proto::peer_service::peer_server::{Peer, PeerServer};
 use proto::spliced::FollowResponse;
@@ -60,25 +60,26 @@ impl PeerService {
         }
     }
 
+    /// Refuses who serves another store.
+    fn check_cluster(&self, cluster_id: u64) -> Result<(), Status> {
+        match cluster_id == self.peers.cluster_id {
+            true => Ok(()),
+            false => Err(status_of(&answers::wrong_cluster())),
+        }
+    }
+
     /// Refuses who serves another store, and everybody while this process does not lead.
     fn check(&self, cluster_id: u64) -> Result<(), Status> {
-        let status = |response: HttpResponse<Body>| {
-            Status::from_header_map(response.headers()).unwrap_or_else(|| Status::unavailable("not leading"))
-        };
-        if cluster_id != self.peers.cluster_id {
-            return Err(status(answers::wrong_cluster()));
-        }
+        self.check_cluster(cluster_id)?;
         match *self.backend.store.leading().borrow() {
             true => Ok(()),
-            false => Err(status(answers::not_leading())),
+            false => Err(status_of(&answers::not_leading())),
         }
     }
 
     /// Waits until this process passes on what it hears: whoever is sent here may be faster than what comes from the leader.
     async fn passes_on(&self, cluster_id: u64) -> Result<(), Status> {
-        if cluster_id != self.peers.cluster_id {
-            return self.check(cluster_id);
-        }
+        self.check_cluster(cluster_id)?;
         let clock = self.backend.clock.as_ref();
         tokio::select! {
             biased;
@@ -153,6 +154,13 @@ impl Peer for PeerService {
         }))
     }
 
+    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
+        let ProbeRequest { cluster_id, keys } = request.into_inner();
+        self.check_cluster(cluster_id)?;
+        self.backend.engine.get_many(&keys).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(ProbeResponse {}))
+    }
+
     type FollowStream = BoxStream<'static, Result<FollowResponse, Status>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
@@ -217,6 +225,10 @@ impl Peer for PeerService {
         let items = stream::poll_fn(move |context| from_here.poll_recv(context));
         Ok(Response::new(items.map(Ok).boxed()))
     }
+}
+
+fn status_of(response: &HttpResponse<Body>) -> Status {
+    Status::from_header_map(response.headers()).unwrap_or_else(|| Status::unavailable("not leading"))
 }
 
 fn nothing_to_pass_on() -> Status {

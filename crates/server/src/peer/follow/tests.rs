@@ -76,6 +76,10 @@ impl peer_server::Peer for Source {
         Err(Status::unimplemented(""))
     }
 
+    async fn probe(&self, _: Request<wire::ProbeRequest>) -> Answer<wire::ProbeResponse> {
+        Err(Status::unimplemented(""))
+    }
+
     type OwnStream = BoxStream<'static, Result<wire::OwnResponse, Status>>;
 
     async fn own(&self, _: Request<Streaming<wire::OwnRequest>>) -> Answer<Self::OwnStream> {

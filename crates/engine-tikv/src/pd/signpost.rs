@@ -1,0 +1,112 @@
+//! Shows `tikv-client` the way to PD's leader, and to no other member.
+//!
+//! Version 0.4 asks the address that it is given for PD's members, and then one that does not lead, always the same, with no limit
+//! of time. While that one hangs it never connects; while its machine is off, only after two minutes. So it is given the address of
+//! a signpost: a listener on loopback, there while it connects, which names the leader as the only member. Nothing else goes
+//! through it (ADR 0023).
+
+use std::convert::Infallible;
+use std::future::{Ready, ready};
+use std::io::{PipeReader, Write};
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+use std::task::{Context, Poll};
+use std::thread;
+
+use tikv_client::TransactionClient;
+use tokio::net::TcpListener;
+use tonic::body::BoxBody;
+use tonic::codec::ProstCodec;
+use tonic::codegen::{BoxFuture, Service, StdError, http};
+use tonic::server::{Grpc, NamedService, UnaryService};
+use tonic::transport::server::TcpIncoming;
+use tonic::transport::{Body, Identity, Server, ServerTlsConfig};
+use tonic::{Request, Response, Status};
+
+use super::Leader;
+use super::messages::{GetMembersRequest, GetMembersResponse, Member, ResponseHeader};
+use crate::config::Tls;
+use crate::error::text;
+
+/// A client of the cluster that `leader` leads. The caller limits the time.
+pub(super) async fn connect(
+    leader: &Leader,
+    tls: Option<&Tls>,
+    mut settings: tikv_client::Config,
+) -> Result<TransactionClient, StdError> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+        .await
+        .map_err(|error| format!("listening on loopback: {error}"))?;
+    let address = listener.local_addr()?;
+    let mut server = Server::builder();
+    let authorities;
+    if let Some(Tls { ca_file, cert_file, key_file }) = tls {
+        // The client speaks TLS with all or none. This certificate is for loopback alone, signs no other, and its key ends here.
+        let own = rcgen::generate_simple_self_signed([address.ip().to_string()])?;
+        let identity = Identity::from_pem(own.cert.pem(), own.signing_key.serialize_pem());
+        server = server.tls_config(ServerTlsConfig::new().identity(identity))?;
+        let given = std::fs::read(ca_file).map_err(|error| format!("{}: {error}", ca_file.display()))?;
+        authorities = piped([own.cert.pem().into_bytes(), given].concat())?;
+        settings =
+            settings.with_security(format!("/dev/fd/{}", authorities.as_raw_fd()), cert_file, key_file);
+    }
+    let incoming = TcpIncoming::from_listener(listener, true, None)?;
+    tokio::select! {
+        biased;
+        connected = TransactionClient::new_with_config(vec![address.to_string()], settings) => {
+            Ok(connected.map_err(|error| text(&error))?)
+        }
+        ended = server.add_service(Signpost::to(leader)).serve_with_incoming(incoming) => {
+            Err(format!("the listener on loopback has ended: {ended:?}").into())
+        }
+    }
+}
+
+/// Bytes that can be read once under a path: the client takes certificates from files alone, and a server may have nowhere to write.
+fn piped(bytes: Vec<u8>) -> std::io::Result<PipeReader> {
+    let (reader, mut writer) = std::io::pipe()?;
+    // They may be more than a pipe holds. It ends with the reader at the latest.
+    thread::Builder::new().name("tikv-authorities".to_owned()).spawn(move || writer.write_all(&bytes))?;
+    Ok(reader)
+}
+
+/// Takes every call of PD for `GetMembers`: the client makes no other here.
+#[derive(Clone)]
+struct Signpost(GetMembersResponse);
+
+impl Signpost {
+    fn to(leader: &Leader) -> Signpost {
+        let header = ResponseHeader { cluster_id: leader.cluster_id, error: None };
+        let leader = Member { client_urls: vec![leader.url.clone()] };
+        Signpost(GetMembersResponse { header: Some(header), leader: Some(leader) })
+    }
+}
+
+impl NamedService for Signpost {
+    const NAME: &'static str = "pdpb.PD";
+}
+
+impl UnaryService<GetMembersRequest> for Signpost {
+    type Response = GetMembersResponse;
+    type Future = Ready<Result<Response<GetMembersResponse>, Status>>;
+
+    fn call(&mut self, _: Request<GetMembersRequest>) -> Self::Future {
+        ready(Ok(Response::new(self.0.clone())))
+    }
+}
+
+impl Service<http::Request<Body>> for Signpost {
+    type Response = http::Response<BoxBody>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let mut grpc = Grpc::new(ProstCodec::<GetMembersResponse, GetMembersRequest>::default());
+        let signpost = self.clone();
+        Box::pin(async move { Ok(grpc.unary(signpost, request).await) })
+    }
+}
