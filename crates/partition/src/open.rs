@@ -13,7 +13,7 @@ use layout::log::{Body, Epoch, Incarnation, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::{FORMAT, Identity, Leader, UNFINISHED};
 use layout::{KeySpace, Span};
-use model::Revision;
+use model::{KeyRange, Revision};
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
@@ -326,20 +326,20 @@ impl Opening {
         .await
     }
 
-    /// As [`Opening::settle`], in what clients have written, for a lease at the longest. What is left holds up who meets it
+    /// As [`Opening::settle`], in what clients have written to `range`, for `time_max` at most. What is left holds up who meets it
     /// until its time is over; to wait for a region that nobody leads would hold up everybody.
-    async fn settle_keys(&self, lease: LeaderLease) {
+    pub(crate) async fn settle_keys(&self, range: &KeyRange, time_max: Duration) {
         let space = &self.settings.space;
-        let keys = Span { start: space.index_span().start, end: space.system_span().start };
+        let keys = [space.index_span_of(range), space.object_span(range)];
         let clock = &self.world.clock;
         let left = tokio::select! {
             // What is done counts.
             biased;
-            settled = self.settle([keys]) => settled.err().map(|failure| failure.to_string()),
-            () = clock.sleep_until(clock.now() + lease.length) => Some("it takes too long".to_owned()),
+            settled = self.settle(keys) => settled.err().map(|failure| failure.to_string()),
+            () = clock.sleep_until(clock.now() + time_max) => Some("it takes too long".to_owned()),
         };
         if let Some(reason) = left {
-            warn!(reason, "a leader before may have left locks behind, which end by themselves");
+            warn!(reason, "an owner before may have left locks behind, which end by themselves");
         }
     }
 

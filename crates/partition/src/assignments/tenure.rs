@@ -279,7 +279,13 @@ impl Assigned {
         };
         let events = if is_planted(PlantedBug::TakenBackUnread) { Vec::new() } else { events };
         info!(partition = self.tenure.partition.0, "the leader has a partition again");
+        let was_writing = !open.numbers.is_empty();
         self.settle(office, open, &events);
+        if was_writing {
+            // A key that it has locked before its slot would hold up the next batch, and all behind that, for 3 to 20 s.
+            let range = self.assignments.inner.shared.look_up(|map| map.range(self.place));
+            office.opening.settle_keys(&range, QUICK_TIME_MAX).await;
+        }
         Ok(self.pen(office, &taken))
     }
 

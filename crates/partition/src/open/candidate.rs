@@ -10,6 +10,7 @@ use futures_util::stream::{self, StreamExt};
 use layout::log::{Epoch, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::{Identity, Leader, Reclaimed};
+use model::KeyRange;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::info;
 
@@ -216,7 +217,7 @@ impl Candidate {
         // Nothing that was begun below the takeovers can be committed any more. What is left of it is in the way.
         opening.patiently(|| opening.settle_inheritance()).await?;
         if let Some(lease) = opening.leadership.lease() {
-            opening.settle_keys(lease).await;
+            opening.settle_keys(&KeyRange::all(), lease.length).await;
         }
         let inherited = opening.patiently(|| opening.inherit(system, &users)).await?;
         let newest = users.iter().map(|(partition, taken)| (taken.record.revision, partition.0)).max();

@@ -16,7 +16,8 @@ use partition::{
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-use crate::common::{Machine, USER, delete, key, put, retentive, settle};
+use crate::common::{Machine, USER, delete, key, put, retentive, settle, space};
+use crate::settling::Noting;
 
 /// The leader's end of a line to an owner.
 struct Leader<'a> {
@@ -274,6 +275,27 @@ async fn an_owner_that_does_not_get_done_holds_nobody_up_for_long() {
             settle().await;
         }
         assert_eq!(assignments.failures(member), 2);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn what_an_owner_has_left_on_its_keys_is_settled_and_nothing_of_others() {
+    let (engine, clock) = (Arc::new(Noting::default()), Arc::new(ManualClock::default()));
+    let settings = Settings { partitions: PartitionMap::split_at(&[key("m")]).unwrap(), ..retentive() };
+    let leader = Store::open(world(engine.clone(), clock.clone(), 1), settings).await.unwrap();
+    let object = |key| space().object_key(key, Revision::FIRST);
+    let keys = [space().index_key(b"a"), object(b"a"), space().index_key(b"m"), object(b"m")];
+    let assignments = leader.assignments();
+    over_a_line(assignments, Incarnation(7), async |tenure, says, hears| {
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        says.send(FromOwner::Take(tenure, 1, 1, Vec::new())).unwrap();
+        assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
+        assert_eq!(engine.settled(&keys), [true; 4], "when the store was opened");
+        while !assignments.is_here(0) {
+            pass(&clock, Duration::from_secs(1)).await;
+        }
+        assert_eq!(engine.settled(&keys), [true, true, false, false]);
     })
     .await;
 }

@@ -21,9 +21,23 @@ enum Call {
 }
 
 /// The memory engine, and a list of what it was asked.
-struct Noting {
+#[derive(Default)]
+pub(crate) struct Noting {
     inner: MemoryEngine,
     calls: Mutex<Vec<Call>>,
+}
+
+impl Noting {
+    /// Which of these keys were settled since this was asked last.
+    pub(crate) fn settled<const N: usize>(&self, keys: &[Bytes; N]) -> [bool; N] {
+        let calls = std::mem::take(&mut *self.calls.lock());
+        keys.each_ref().map(|key| calls.iter().any(|call| settles(call, key)))
+    }
+}
+
+fn settles(call: &Call, key: &Bytes) -> bool {
+    let holds = |span: &KeySpan| span.start <= *key && span.end.as_ref().is_none_or(|end| key < end);
+    matches!(call, Call::Settle(spans) if spans.iter().any(holds))
 }
 
 #[async_trait]
@@ -62,7 +76,7 @@ impl Engine for Noting {
 
 #[tokio::test]
 async fn what_the_dead_have_left_is_settled_before_the_log_is_read_and_again_before_it_is_loaded() {
-    let engine = Arc::new(Noting { inner: MemoryEngine::new(), calls: Mutex::default() });
+    let engine = Arc::new(Noting::default());
     let world = World {
         engine: engine.clone(),
         clock: Arc::new(ManualClock::default()),
@@ -80,10 +94,7 @@ async fn what_the_dead_have_left_is_settled_before_the_log_is_read_and_again_bef
     assert_eq!((settles.len(), writes.len()), (2, 3), "{calls:?}");
     assert_eq!(settles[0], writes[0] + 2, "only who the store is was read before: {calls:?}");
     assert!(writes[2] < settles[1] && settles[1] < reads[reads.len() - 1], "before it is loaded: {calls:?}");
-    let settled = |at: usize, key: &Bytes| {
-        let Call::Settle(spans) = &calls[at] else { unreachable!() };
-        spans.iter().any(|span| span.start <= *key && span.end.as_ref().is_none_or(|end| key < end))
-    };
+    let settled = |at: usize, key: &Bytes| self::settles(&calls[at], key);
     let (user, system) = (space().log_key(USER, Slot(2)), space().log_key(PartitionId::SYSTEM, Slot(2)));
     assert!(settled(settles[0], &user) && settled(settles[0], &system));
     // By then the process itself writes to the system partition's log.
