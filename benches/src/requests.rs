@@ -14,7 +14,7 @@ pub(crate) struct Kind(pub(crate) &'static str);
 const NAMESPACES: u64 = 1000;
 
 /// What every key begins with: a name that nothing else has, as it is emptied where a store cannot be new.
-const ALL: Kind = Kind("/benchreg/");
+pub(crate) const ALL: Kind = Kind("/benchreg/");
 /// Pods, which most loads are made of.
 pub(crate) const PODS: Kind = Kind("/benchreg/pods/");
 /// What clients update while something else is measured.
@@ -77,12 +77,6 @@ pub(crate) fn update(key: Bytes, value: Bytes, revision: i64) -> TxnRequest {
 pub(crate) fn delete(key: Bytes, revision: i64) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     conditional(key, revision, Request::RequestDeleteRange(delete))
-}
-
-/// The deletion of everything that any load writes.
-pub(crate) fn delete_all() -> DeleteRangeRequest {
-    let (key, range_end) = ALL.bounds();
-    DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() }
 }
 
 /// One transaction with many puts, which fills a store faster than single ones.

@@ -3,14 +3,14 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use proto::etcdserverpb::DeleteRangeResponse;
+use proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
 
 use super::{Rows, Scale, Scenario};
 use crate::connection::{CallError, Error, Link};
 use crate::cost::{self, Cost};
 use crate::drive::Driven;
 use crate::profile::Profile;
-use crate::requests::delete_all;
+use crate::requests::ALL;
 use crate::result::{Measurement, Missing};
 use crate::system::{Running, System};
 
@@ -30,6 +30,29 @@ pub(crate) struct Stage<'s> {
     missing: Vec<Missing>,
 }
 
+/// Deletes everything that any load writes, in parts: Orlop on TiKV takes no more than some thousand keys at once.
+async fn empty(link: &Link) -> Result<(), Error> {
+    const PART_KEYS: i64 = 4000;
+    let (connection, (key, range_end)) = (link.connection(0)?, ALL.bounds());
+    let part = RangeRequest {
+        key: key.clone(),
+        range_end,
+        limit: PART_KEYS,
+        keys_only: true,
+        ..RangeRequest::default()
+    };
+    loop {
+        let found: RangeResponse = connection.call(&link.range, &part).await?;
+        let Some(last) = found.kvs.last() else { return Ok(()) };
+        let range_end = [last.key.as_ref(), &[0]].concat().into();
+        let request = DeleteRangeRequest { key: key.clone(), range_end, prev_kv: false };
+        connection.call::<_, DeleteRangeResponse>(&link.delete_range, &request).await?;
+        if !found.more {
+            return Ok(());
+        }
+    }
+}
+
 impl<'s> Stage<'s> {
     pub(crate) async fn new(
         running: Running,
@@ -40,9 +63,9 @@ impl<'s> Stage<'s> {
     ) -> Result<Stage<'s>, Error> {
         let link = Rc::new(Link::open(&running.endpoints, connections).await?);
         if let System::Peer { name, .. } = &running.system {
-            let (connection, request) = (link.connection(0)?, delete_all());
-            let emptied = connection.call::<_, DeleteRangeResponse>(&link.delete_range, &request).await;
-            emptied.map_err(|error| format!("{name} cannot be emptied of earlier loads: {error}"))?;
+            empty(&link)
+                .await
+                .map_err(|error| format!("{name} cannot be emptied of earlier loads: {error}"))?;
         }
         Ok(Stage {
             running,
