@@ -100,10 +100,25 @@ pub(crate) fn is_entry_too_large(error: &Error) -> bool {
 
 /// The error in a line.
 pub(crate) fn text(error: &Error) -> String {
-    let text = error.to_string();
+    let mut said = None;
+    each(error, &mut |error| said = said.take().or_else(|| said_by_tikv(error)));
+    let text = said.unwrap_or_else(|| error.to_string());
     match text.char_indices().nth(TEXT_CHARACTERS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
+    }
+}
+
+/// TiKV's own words, without the empty fields among which `tikv-client` prints them.
+fn said_by_tikv(error: &Error) -> Option<String> {
+    match error {
+        Error::KeyError(error) if error.abort.contains("InvalidKeyMode") => Some(
+            "TiKV takes keys of its API V2 alone: use a cluster with storage.api-version = 1, its default"
+                .to_owned(),
+        ),
+        Error::KeyError(error) if !error.abort.is_empty() => Some(format!("TiKV: {}", error.abort)),
+        Error::RegionError(error) if !error.message.is_empty() => Some(format!("TiKV: {}", error.message)),
+        _ => None,
     }
 }
 
@@ -147,6 +162,17 @@ mod tests {
 
     fn conflict() -> ProtoKeyError {
         ProtoKeyError { conflict: Some(Default::default()), ..Default::default() }
+    }
+
+    /// As TiKV 8.1.2 says them.
+    #[test]
+    fn what_tikv_says_is_told_in_a_sentence() {
+        let message = "store ids [1], errmsg propose failed: tikv disk full".to_owned();
+        let full = Error::RegionError(Box::new(ProtoRegionError { message, ..ProtoRegionError::default() }));
+        assert_eq!(text(&full), "TiKV: store ids [1], errmsg propose failed: tikv disk full");
+        let abort = r#"Error(InvalidKeyMode { cmd: get, storage_api_version: V2, key: "01" })"#.to_owned();
+        let refused = Error::KeyError(Box::new(ProtoKeyError { abort, ..ProtoKeyError::default() }));
+        assert!(text(&Error::MultipleKeyErrors(vec![refused])).contains("storage.api-version = 1"));
     }
 
     #[test]

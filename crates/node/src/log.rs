@@ -22,6 +22,11 @@ pub fn start(config: LogConfig, traces: Option<&Traces>) {
     let targets = Targets::new().with_default(LevelFilter::from_level(config.level));
     let quiet = config.level.min(Level::INFO);
     let targets = QUIET.iter().fold(targets, |targets, target| targets.with_target(*target, quiet));
+    // It tells of each connection that it makes.
+    let targets = match config.level {
+        Level::INFO => targets.with_target("tikv_client", Level::WARN),
+        _ => targets,
+    };
     // Spans of traces would otherwise be made for logs too, of every request.
     let targets = targets.with_target(TRACE, LevelFilter::OFF);
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
