@@ -710,6 +710,25 @@ async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_store_on_a_full_tikv_is_still_read() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let [mut leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let channel = other.connect().await;
+    put(&channel, "key", "1").await.unwrap();
+    cluster.admin("/inject?method=KvPrewrite&kind=diskfull&count=1000000");
+    leader.program.log_line("TiKV is full");
+    // Beyond the lease.
+    cluster.admin("/advance?ms=30000");
+    for channel in [&leader.connect().await, &channel] {
+        assert_eq!(get(channel, "key").await.as_deref(), Some("1"));
+    }
+    cluster.admin("/clear");
+    while put(&channel, "key", "2").await.is_err() {
+        pause().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_the_others_do_not_reach_gives_way_to_one_that_they_do() {
     let cluster = Cluster::start();
     let nowhere = format!("--advertise-peer-urls=http://{}", free_address());

@@ -6,8 +6,13 @@ use std::time::Duration;
 
 use base::{PlantedBug, is_planted};
 use engine::{Engine, ReadError};
+use layout::KeySpace;
+use layout::log::{PartitionId, Slot};
 use parking_lot::Mutex;
 use thiserror::Error;
+use tracing::warn;
+
+use crate::events::newest_slot;
 
 /// How many heartbeats a lease has room for: one may be late or lost.
 pub(crate) const BEATS_PER_LEASE: u32 = 4;
@@ -60,19 +65,40 @@ pub(crate) struct Leadership {
 
 struct Leased {
     engine: Arc<dyn Engine>,
+    space: KeySpace,
     lease: LeaderLease,
     /// Until when nobody else can have taken over.
     until: Mutex<Option<Duration>>,
+    /// This process's last slot of the system partition, while the engine has no space for the next one.
+    full_after: Mutex<Option<Slot>>,
     /// How long the last record of the system partition took.
     record_took: Mutex<Duration>,
+}
+
+impl Leased {
+    /// Whether the log shows that nobody has taken over, where there is no space to extend the lease: a takeover is a newer slot, and
+    /// the newest one is never trimmed. So a store on a full TiKV can still be read.
+    async fn is_still_last(&self) -> bool {
+        let Some(last) = *self.full_after.lock() else { return false };
+        let Ok(snapshot) = self.engine.snapshot().await else { return false };
+        let newest = newest_slot(snapshot.as_ref(), &self.space, PartitionId::SYSTEM).await;
+        matches!(newest, Ok(Some((slot, _))) if slot == last)
+    }
 }
 
 impl Leadership {
     /// The ownership of whoever has the engine for itself, as the embedded engine's lock on its directory gives it;
     /// or, with a lease, that of one process among several, which has it only while it is extended.
-    pub(crate) fn new(engine: Arc<dyn Engine>, lease: Option<LeaderLease>) -> Leadership {
+    pub(crate) fn new(engine: Arc<dyn Engine>, space: KeySpace, lease: Option<LeaderLease>) -> Leadership {
         let leased = lease.map(|lease| {
-            Arc::new(Leased { engine, lease, until: Mutex::new(None), record_took: Mutex::default() })
+            Arc::new(Leased {
+                engine,
+                space,
+                lease,
+                until: Mutex::new(None),
+                full_after: Mutex::new(None),
+                record_took: Mutex::default(),
+            })
         });
         Leadership { leased }
     }
@@ -87,7 +113,11 @@ impl Leadership {
         // The clock is asked now, not before: a process that slept since must see that it did.
         let now = leased.engine.time().await?;
         let until = *leased.until.lock();
-        if until.is_some_and(|until| now < until) { Ok(()) } else { Err(NotConfirmed::Lapsed) }
+        if until.is_some_and(|until| now < until) || leased.is_still_last().await {
+            Ok(())
+        } else {
+            Err(NotConfirmed::Lapsed)
+        }
     }
 
     /// The time at which a record of the system partition begins to be written. If it becomes durable, the lease runs
@@ -108,6 +138,19 @@ impl Leadership {
         if let (Some(leased), Some(begun)) = (&self.leased, begun) {
             let mut until = leased.until.lock();
             *until = (*until).max(Some(begun + leased.lease.length));
+            *leased.full_after.lock() = None;
+        }
+    }
+
+    /// The engine has no space for a record of the system partition after `last`, which this process has written.
+    pub(crate) fn note_no_space(&self, last: Slot, error: &str) {
+        if let Some(leased) = &self.leased
+            && leased.full_after.lock().replace(last).is_none()
+        {
+            warn!(
+                error,
+                "TiKV is full: give it space. Reads go on while this server runs, and no other can take its place"
+            );
         }
     }
 
@@ -129,6 +172,7 @@ impl Leadership {
         match &self.leased {
             Some(leased) => {
                 *leased.until.lock() = None;
+                *leased.full_after.lock() = None;
                 true
             }
             None => false,

@@ -186,7 +186,7 @@ impl Store {
         settings: Settings,
         presence: Presence,
     ) -> Result<(Store, Candidate), OpenFailure> {
-        let leadership = Leadership::new(world.engine.clone(), settings.leader_lease);
+        let leadership = Leadership::new(world.engine.clone(), settings.space.clone(), settings.leader_lease);
         // A started process owns nothing, and is another one than the one before it.
         let owner = Incarnation(world.random.next_u128());
         let started_at = Duration::ZERO;

@@ -116,8 +116,10 @@ impl Disk {
         let outcome = match self.fate() {
             Fate::Arrives => self.apply(batch).await,
             Fate::Refused => Err(CommitError::Unavailable("simulated".to_owned())),
-            // Batches that free space may use what is set aside for them.
-            Fate::NoSpace if batch.class == engine::BatchClass::Reclaim => self.apply(batch).await,
+            // Batches that free space may use what is set aside for them, where something is: on TiKV nothing.
+            Fate::NoSpace if batch.class == engine::BatchClass::Reclaim && self.world.below(2) == 0 => {
+                self.apply(batch).await
+            }
             Fate::NoSpace => Err(CommitError::NoSpace("simulated".to_owned())),
             Fate::AnswerLost => {
                 let _ = self.apply(batch).await;

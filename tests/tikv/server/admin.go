@@ -21,7 +21,7 @@ const Usage = `  /split?key=K                    a region begins at K
   /silence                        whoever gets timestamps hears nothing more, unless it connects anew
   /inject?method=M&kind=K[&count=N][&skip=N][&ms=N][&region=ID]
                                   the next N calls of M (KvPrewrite, KvCommit, KvGet, ...) meet K:
-                                  busy notleader epoch regionnotfound refuse lose delay hang stall
+                                  busy notleader epoch regionnotfound diskfull refuse lose delay hang stall
   /counts                         how often each method was called since /clear
   /clear                          no faults, counts from 0
 `

@@ -38,6 +38,7 @@ const (
 	notLeader      = "notleader"      // NotLeader, with no leader named; not executed
 	epochNotMatch  = "epoch"          // EpochNotMatch; not executed
 	regionNotFound = "regionnotfound" // RegionNotFound; not executed
+	diskFull       = "diskfull"       // DiskFull; not executed
 	refuse         = "refuse"         // not executed, Unavailable
 	lose           = "lose"           // executed, Unavailable
 	delay          = "delay"          // executed after a while
@@ -46,7 +47,7 @@ const (
 )
 
 var kinds = map[string]bool{
-	busy: true, notLeader: true, epochNotMatch: true, regionNotFound: true,
+	busy: true, notLeader: true, epochNotMatch: true, regionNotFound: true, diskFull: true,
 	refuse: true, lose: true, delay: true, hang: true, stall: true,
 }
 
@@ -140,6 +141,8 @@ func regionError(rule fault) *errorpb.Error {
 		e.NotLeader = &errorpb.NotLeader{}
 	case epochNotMatch:
 		e.EpochNotMatch = &errorpb.EpochNotMatch{}
+	case diskFull:
+		e.DiskFull = &errorpb.DiskFull{Reason: "injected"}
 	case regionNotFound:
 		e.RegionNotFound = &errorpb.RegionNotFound{}
 	}

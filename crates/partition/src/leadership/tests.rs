@@ -3,6 +3,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 use engine::{Batch, CommitError, KeySpan, MemoryEngine, Snapshot, Usage};
+use layout::log::{Body, Epoch, Incarnation, LogRecord};
+use model::Revision;
 
 use super::*;
 
@@ -45,13 +47,17 @@ impl Engine for Timed {
 
 fn leased() -> (Arc<Timed>, Leadership) {
     let engine = Arc::new(Timed(MemoryEngine::new(), AtomicU64::new(100)));
-    let leadership = Leadership::new(engine.clone(), Some(LeaderLease { length: Duration::from_secs(3) }));
+    let leadership = Leadership::new(
+        engine.clone(),
+        KeySpace::default(),
+        Some(LeaderLease { length: Duration::from_secs(3) }),
+    );
     (engine, leadership)
 }
 
 #[tokio::test]
 async fn who_has_the_engine_alone_needs_no_clock() {
-    let alone = Leadership::new(Arc::new(MemoryEngine::new()), None);
+    let alone = Leadership::new(Arc::new(MemoryEngine::new()), KeySpace::default(), None);
     assert_eq!(alone.confirm().await, Ok(()));
     assert_eq!(alone.begin_record().await, Ok(None));
     assert!(!alone.release());
@@ -97,5 +103,25 @@ async fn who_has_given_up_confirms_nothing() {
     let (_engine, leadership) = leased();
     leadership.extend(leadership.begin_record().await.unwrap()).await;
     assert!(leadership.release());
+    assert_eq!(leadership.confirm().await, Err(NotConfirmed::Lapsed));
+}
+
+async fn take_over(engine: &Timed, slot: Slot) {
+    let (epoch, owner) = (Epoch(slot.0), Incarnation(slot.0.into()));
+    let record = LogRecord { epoch, owner, batch: 0, revision: Revision::FIRST, body: Body::Takeover };
+    let (space, mut batch) = (KeySpace::default(), Batch::new());
+    let key = space.log_key(PartitionId::SYSTEM, slot);
+    batch.insert(key.clone(), space.encode_log(&key, &record));
+    engine.commit(batch).await.unwrap();
+}
+
+#[tokio::test]
+async fn without_space_the_log_confirms_a_leader_until_another_one_has_taken_over() {
+    let (engine, leadership) = leased();
+    take_over(&engine, Slot(1)).await;
+    assert_eq!(leadership.confirm().await, Err(NotConfirmed::Lapsed));
+    leadership.note_no_space(Slot(1), "full");
+    assert_eq!(leadership.confirm().await, Ok(()));
+    take_over(&engine, Slot(2)).await;
     assert_eq!(leadership.confirm().await, Err(NotConfirmed::Lapsed));
 }

@@ -213,7 +213,11 @@ impl SystemSequencer {
         let space = &self.space;
         let writes = || writes_of(round, space).into_iter().chain(leader.clone()).collect();
         let since = self.log.now();
-        let slot = self.log.append(Revision::FIRST, body, class, writes).await?;
+        let appended = self.log.append(Revision::FIRST, body, class, writes).await;
+        if let Err(AppendError::NoSpace(reason)) = &appended {
+            self.leadership.note_no_space(self.log.end().0, reason);
+        }
+        let slot = appended?;
         self.leadership.note_record(self.log.now().saturating_sub(since));
         self.leadership.extend(begun).await;
         self.trail.push(slot, Holds::Changes);

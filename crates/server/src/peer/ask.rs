@@ -34,17 +34,20 @@ impl Question {
     /// Asks until there is an answer, or no time left. It changes nothing: it may be asked again wherever it got lost.
     pub(crate) async fn ask(&self) -> Answer {
         let late = self.clock.now() + self.time_max;
+        let mut refusal = None;
         tokio::select! {
             biased;
-            answer = self.ask_on() => answer,
+            answer = self.ask_on(&mut refusal) => answer,
             () = self.clock.sleep_until(late) => {
                 self.metrics.questions_failed.inc();
-                Err(NotConfirmed::NoLeader(self.standing.link.trouble()))
+                let trouble = Some(self.standing.link.trouble()).filter(|trouble| !trouble.is_empty());
+                Err(NotConfirmed::NoLeader(trouble.or(refusal).unwrap_or_else(|| "it takes too long".to_owned())))
             }
         }
     }
 
-    async fn ask_on(&self) -> Answer {
+    /// Leaves in `refusal` what the last question in vain has ended with.
+    async fn ask_on(&self, refusal: &mut Option<String>) -> Answer {
         let mut tried = None;
         loop {
             match self.standing.route(tried).await {
@@ -66,7 +69,10 @@ impl Question {
                     };
                     match answer {
                         Ok(confirmed) => return Ok(confirmed),
-                        Err(error) => debug!(error, "a question to the leader was not answered"),
+                        Err(error) => {
+                            debug!(error, "a question to the leader was not answered");
+                            *refusal = Some(error);
+                        }
                     }
                 }
             }
