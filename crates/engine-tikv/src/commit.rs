@@ -168,6 +168,10 @@ impl Shared {
         loop {
             let reason = match tries.run(txn.rollback()).await {
                 Ok(Ok(())) => return,
+                // Asking again makes no space, and the leader has to hear of it before its lease is over.
+                Ok(Err(error)) if is_disk_full(&error) => {
+                    return debug!("there is no space to roll a transaction back");
+                }
                 Ok(Err(error)) => {
                     self.heed(&mut tries, &error).await;
                     text(&error)

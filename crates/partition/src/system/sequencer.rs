@@ -214,11 +214,12 @@ impl SystemSequencer {
         let writes = || writes_of(round, space).into_iter().chain(leader.clone()).collect();
         let since = self.log.now();
         let appended = self.log.append(Revision::FIRST, body, class, writes).await;
+        // Also of one that was refused: an owner that is refused as slowly is not to blame.
+        self.leadership.note_record(self.log.now().saturating_sub(since));
         if let Err(AppendError::NoSpace(reason)) = &appended {
             self.leadership.note_no_space(self.log.end().0, reason);
         }
         let slot = appended?;
-        self.leadership.note_record(self.log.now().saturating_sub(since));
         self.leadership.extend(begun).await;
         self.trail.push(slot, Holds::Changes);
         Ok(())
