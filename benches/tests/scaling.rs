@@ -26,16 +26,16 @@ struct Costs {
     ask: f64,
 }
 
-/// Medians of two rounds each with 2 and 7 servers.
+/// Medians of three rounds with 2 servers; `send_batch` is of the difference to 7.
 const MEASURED: Costs = Costs {
-    own_write: 163.0,
-    adopt: 36.0,
-    send_batch: 41.0,
-    follow: 15.0,
-    owned_write: 162.0,
+    own_write: 157.0,
+    adopt: 29.0,
+    send_batch: 51.0,
+    follow: 14.0,
+    owned_write: 167.0,
     forward: 80.0,
-    read: 56.0,
-    ask: 16.0,
+    read: 49.0,
+    ask: 6.0,
 };
 
 /// Writes that share a batch: 300 clients on 12 partitions have no more in flight for each.
@@ -91,12 +91,12 @@ fn page() -> String {
 # Scaling
 
 Where a fleet on TiKV ends, by a calculation over measured costs. [A test](../benches/tests/scaling.rs) makes this page of it.
-**No fleet of more than 12 servers has run, none on a real TiKV, and none on more than one machine.**
+**No fleet of more than 12 servers has run, none on more than one machine, and none was measured [on a real TiKV](tikv.md).**
 
 ## What an operation costs
 
 CPU µs of each server: creates and reads of 512 B, 300 clients, 12 partitions, on the in-memory TiKV server of the tests. The
-machine has 2 cores and was busy with other work; medians of two rounds each with 2 and 7 servers:
+machine has 2 cores; medians of three rounds with 2 servers:
 
 | who | for | µs |
 |---|---|---|
@@ -109,23 +109,23 @@ machine has 2 cores and was busy with other work; medians of two rounds each wit
 | a server that does not lead | a read of the newest | {read} |
 | the leader | being asked for that | {ask} |
 
-With one client, and so batches of one write, everything costs five to ten times as much.
+With one client, and so batches of one write, everything costs ten to twenty times as much.
 
 ## Several servers on one machine
 
-300 clients that create objects of 512 B, spread over the servers and 12 partitions, one round. The 2 cores of the machine are also
+300 clients that create objects of 512 B, spread over the servers and 12 partitions, three rounds. The 2 cores of the machine are also
 those of the TiKV server, which takes half of them, and of the clients: so more servers do less together.
 
 | servers | creates a second | CPU µs for each: all servers | the leader | each other one |
 |---|---|---|---|---|
-| 1 | 6,515 | 86 | 86 | |
-| 2 | 6,438 | 111 | 65 | 47 |
-| 3 | 6,044 | 133 | 59 | 36 to 39 |
-| 4 | 5,556 | 161 | 57 | 34 to 35 |
+| 1 | 3,207 | 169 | 169 | |
+| 2 | 3,370 | 228 | 143 | 85 |
+| 3 | 2,628 | 306 | 154 | 73 to 80 |
+| 4 | 2,649 | 349 | 143 | 67 to 74 |
 
 **The CPU time for a write grows with the number of servers**, because each of them follows every event, and passes on most of
-what its clients write: 1.9 times with four servers what one takes. What one server pays becomes less. It was 3.4 times, until calls
-that go to another server shared messages ([ADR 0022](adr/0022-calls-go-to-others-together.md)).
+what its clients write: 2.1 times with four servers what one takes. The leader pays more here than the calculation below has it.
+It was 3.4 times, until calls that go to another server shared messages ([ADR 0022](adr/0022-calls-go-to-others-together.md)).
 
 ## Where it ends
 
@@ -161,7 +161,7 @@ for each batch of another owner, and a partition has one batch on its way.
 ## Repeat it
 
 ```sh
-cargo xtask bench --load fleet --system tikv-2,tikv-7 --rounds 2
+cargo xtask bench --load fleet --system tikv-2,tikv-7 --rounds 3
 ```
 "
     )
