@@ -76,7 +76,7 @@ impl Costs {
         let by_leader = if servers > 1 { CORES * 1e6 / self.ask } else { f64::INFINITY };
         let reads = (count * CORES * 1e6 / self.read).min(by_leader);
         format!(
-            "| {servers} | {leader:.0} | {others} | {:.0},000 | {gigabits:.1} | {:.0},000 |\n",
+            "| {servers} | {leader:.0} | {others} | {:.0} | {gigabits:.1} | {:.0} |\n",
             writes / 1e3,
             reads / 1e3
         )
@@ -132,7 +132,7 @@ It was 3.4 times, until calls that go to another server shared messages ([ADR 00
 Servers of {CORES} cores, partitions and clients spread evenly, {WRITES_PER_BATCH} writes in a batch. Reads are without writes,
 and writes without reads:
 
-| servers | leader, µs for a write | every other one | writes/s at most | then the leader sends, Gbit/s | reads of the newest/s at most |
+| servers | leader, µs for a write | every other one | thousand writes/s at most | then the leader sends, Gbit/s | thousand reads of the newest/s at most |
 |---|---|---|---|---|---|
 {rows}
 **The leader is the ceiling from a few servers on.** It gives out the revisions, and hears of the events of all partitions
