@@ -57,6 +57,9 @@ pub enum ConfigError {
     /// One was named twice.
     #[error("the PD endpoint {0} is given twice")]
     EndpointTwice(String),
+    /// Two of them are no members of the same PD.
+    #[error("the PD endpoints {0} and {1} belong to different clusters: name the members of one")]
+    SeveralClusters(String, String),
     /// Old versions would be gone before a list could be read.
     #[error("old versions would be kept for {0:?}, at least {GC_LIFETIME_MIN:?} is needed")]
     GcLifetime(Duration),

@@ -52,6 +52,7 @@ impl TikvEngine {
     pub async fn connect(config: Config) -> Result<TikvEngine, ConnectError> {
         config.check()?;
         let pd = Arc::new(Pd::new(&config)?);
+        pd.check_endpoints().await?;
         let endpoints = config.pd_endpoints.join(",");
         let unreachable = |reason| ConnectError::Unreachable { endpoints: endpoints.clone(), reason };
         let client = Client::connect(&config, Arc::clone(&pd)).await.map_err(unreachable)?;

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message;
 use thiserror::Error;
@@ -108,6 +109,20 @@ impl Pd {
             leader: Mutex::new(None),
             cluster_id: OnceLock::new(),
         })
+    }
+
+    /// Refuses endpoints of several clusters, as far as they answer now: each server would take the one that answers it first.
+    pub(crate) async fn check_endpoints(&self) -> Result<(), ConfigError> {
+        let security = security(&self.tls).map_err(ConfigError::Tls)?;
+        let answers = join_all(self.endpoints.iter().map(|endpoint| members_from(endpoint, &security))).await;
+        let answers = self.endpoints.iter().zip(answers);
+        let mut clusters =
+            answers.filter_map(|(endpoint, answer)| Some((endpoint, answer.ok()?.header?.cluster_id)));
+        let Some((first, id)) = clusters.next() else { return Ok(()) };
+        match clusters.find(|(_, other)| *other != id) {
+            Some((other, _)) => Err(ConfigError::SeveralClusters(first.clone(), other.clone())),
+            None => Ok(()),
+        }
     }
 
     /// A new client of the cluster, if PD has a leader that answers now.
@@ -249,9 +264,13 @@ fn security(tls: &Option<Tls>) -> Result<SecurityManager, String> {
     }
 }
 
+async fn members_from(endpoint: &str, security: &SecurityManager) -> Result<GetMembersResponse, PdError> {
+    send(connect(endpoint, security).await?, GetMembersRequest::default()).await
+}
+
 /// Asks one member who leads, and connects to that one.
 async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<Leader, PdError> {
-    let members = send(connect(endpoint, security).await?, GetMembersRequest::default()).await?;
+    let members = members_from(endpoint, security).await?;
     let cluster_id = members.header.map_or(0, |header| header.cluster_id);
     let leader = members.leader.ok_or_else(|| PdError("it knows of no leader".to_owned()))?;
     let mut reason = "the leader has no address".to_owned();

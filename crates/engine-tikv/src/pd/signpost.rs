@@ -110,3 +110,30 @@ impl Service<http::Request<Body>> for Signpost {
         Box::pin(async move { Ok(grpc.unary(signpost, request).await) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, ConfigError, ConnectError, TikvEngine};
+
+    /// The address of a member of this cluster, and what answers there.
+    async fn member_of(cluster_id: u64) -> (String, impl Future) {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let header = Some(ResponseHeader { cluster_id, error: None });
+        let server = Server::builder().add_service(Signpost(GetMembersResponse { header, leader: None }));
+        (address, server.serve_with_incoming(TcpIncoming::from_listener(listener, true, None).unwrap()))
+    }
+
+    /// `tikv-client` would see to it, if it were given them.
+    #[tokio::test]
+    async fn endpoints_of_two_clusters_are_refused() {
+        let ((one, first), (other, second)) = (member_of(1).await, member_of(2).await);
+        let refused = tokio::select! {
+            connected = TikvEngine::connect(Config::new(vec![one.clone(), other.clone()])) => connected.err().unwrap(),
+            _ = async { tokio::join!(first, second) } => unreachable!("they answer for ever"),
+        };
+        let expected = ConfigError::SeveralClusters(one, other);
+        assert!(matches!(&refused, ConnectError::Config(error) if *error == expected), "{refused}");
+    }
+}
