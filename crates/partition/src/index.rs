@@ -12,6 +12,7 @@
 
 mod block;
 mod bounds;
+mod entries;
 mod entry;
 mod heads;
 mod tags;
@@ -31,7 +32,7 @@ use tags::Tagged;
 /// Keys of one partition in order, each with its newest version and its recent older ones.
 ///
 /// A sorted list of sorted blocks: a look-up is a binary search for the block and one of the key's hash there, a count adds up
-/// whole blocks, and an insertion moves at most one block's entries.
+/// whole blocks, and an insertion moves a few bytes for each entry of one block.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     blocks: Vec<Block>,
@@ -43,7 +44,7 @@ pub(crate) struct Index {
 impl Index {
     /// Builds an index from live keys in ascending order.
     pub(crate) fn loader() -> Loader {
-        Loader { index: Index::default(), block: Block::default() }
+        Loader { index: Index::default(), next: Vec::new() }
     }
 
     /// The number of keys that exist in the newest state.
@@ -228,23 +229,24 @@ impl Index {
 /// An index that is being built.
 pub(crate) struct Loader {
     index: Index,
-    block: Block,
+    /// The entries of the next block, and their tags.
+    next: Vec<(Entry, u16)>,
 }
 
 impl Loader {
     /// Adds a key that lies behind all that were added before.
     pub(crate) fn add(&mut self, key: &Key, meta: KeyMeta) {
         let tag = Tagged::new(key.as_slice(), &self.index.hasher).tag;
-        self.block.push(Entry::new(key.as_slice(), meta), tag);
+        self.next.push((Entry::new(key.as_slice(), meta), tag));
         self.index.live += 1;
-        if self.block.len() == block::ENTRIES_LOADED {
-            self.index.blocks.push(std::mem::take(&mut self.block).complete());
+        if self.next.len() == block::ENTRIES_LOADED {
+            self.index.blocks.push(Block::of(self.next.drain(..)));
         }
     }
 
     pub(crate) fn finish(mut self) -> Index {
-        if self.block.len() > 0 {
-            self.index.blocks.push(self.block.complete());
+        if !self.next.is_empty() {
+            self.index.blocks.push(Block::of(self.next.into_iter()));
         }
         self.index.bounds =
             Bounds::new(self.index.blocks.iter().skip(1).map(|block| block.first_key().into()));

@@ -2,12 +2,13 @@ use std::cmp::Ordering;
 
 use model::{Change, KeyRange, Revision};
 
+use super::entries::Entries;
 use super::entry::{Entry, Replaced};
-use super::heads::Heads;
-use super::tags::{Tagged, Tags};
+use super::heads::{Heads, Sorted};
+use super::tags::Tagged;
 
-/// A block splits in halves when it grows beyond this. An insertion moves half a block on average (16 KiB of
-/// entries), a count over n keys visits n/256 blocks or so: both stay within microseconds for millions of keys.
+/// A block splits in halves when it grows beyond this. An insertion moves half of its heads on average
+/// (3 KiB), a count over n keys visits n/256 blocks or so: both stay within microseconds for millions of keys.
 const ENTRIES_MAX: usize = 512;
 /// How full blocks are when an index is loaded: with room, so that the first writes do not split all of them.
 pub(super) const ENTRIES_LOADED: usize = 448;
@@ -19,9 +20,8 @@ pub(super) const ENTRIES_MERGED_MAX: usize = 320;
 /// A run of neighbouring keys.
 #[derive(Debug, Default)]
 pub(super) struct Block {
-    entries: Vec<Entry>,
+    entries: Entries,
     heads: Heads<2>,
-    tags: Tags,
     /// How many of them exist in the newest state.
     live: usize,
     /// At or above the revision of every version in the block.
@@ -39,6 +39,16 @@ pub(super) enum Position {
 }
 
 impl Block {
+    /// A block of entries with their tags, in order.
+    pub(super) fn of(sorted: impl Iterator<Item = (Entry, u16)>) -> Block {
+        let entries = Entries::from_sorted(sorted);
+        let mut heads = Heads::default();
+        heads.remake(&entries);
+        let live = entries.unordered().iter().filter(|entry| entry.newest().is_some()).count();
+        let newest = entries.unordered().iter().map(Entry::newest_revision).max().unwrap_or_default();
+        Block { entries, heads, live, newest }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -48,20 +58,22 @@ impl Block {
     }
 
     pub(super) fn first_key(&self) -> &[u8] {
-        self.entries.first().map_or(&[], |entry| &entry.key)
+        self.entries.key(0)
     }
 
-    pub(super) fn entries_from(&self, key: &[u8]) -> &[Entry] {
+    pub(super) fn entries_from(&self, key: &[u8]) -> impl Iterator<Item = &Entry> {
         let (Ok(at) | Err(at)) = self.heads.find(key, &self.entries);
-        self.entries.get(at..).unwrap_or_default()
+        self.entries.ascending(at)
     }
 
     pub(super) fn get(&self, key: Tagged<'_>) -> Option<&Entry> {
-        self.entries.get(self.find(key)?)
+        self.entries.get(key)
     }
 
     pub(super) fn position_in(&self, range: &KeyRange) -> Position {
-        let (Some(first), Some(last)) = (self.entries.first(), self.entries.last()) else {
+        let (Some(first), Some(last)) =
+            (self.entries.ascending(0).next(), self.entries.ascending(0).next_back())
+        else {
             return Position::Across;
         };
         if range.compare_to_end(&first.key) != Ordering::Less {
@@ -78,31 +90,13 @@ impl Block {
         if self.newest <= revision {
             return self.live;
         }
-        self.entries.iter().filter(|entry| entry.at(revision).is_some()).count()
+        self.entries.unordered().iter().filter(|entry| entry.at(revision).is_some()).count()
     }
 
     /// The keys of `range` in the block that exist as of `revision`.
     pub(super) fn keys_in(&self, range: &KeyRange, revision: Revision) -> impl Iterator<Item = &[u8]> {
-        let inside = self.entries.iter().filter(|entry| range.contains(&entry.key));
+        let inside = self.entries.ascending(0).filter(|entry| range.contains(&entry.key));
         inside.filter(move |entry| entry.at(revision).is_some()).map(|entry| &*entry.key)
-    }
-
-    /// Adds an entry behind all others; nothing can be found until the block is complete.
-    pub(super) fn push(&mut self, entry: Entry, tag: u16) {
-        if self.entries.capacity() == 0 {
-            self.entries.reserve_exact(ENTRIES_LOADED);
-            self.tags.0.reserve_exact(ENTRIES_LOADED);
-        }
-        self.tags.0.push(tag);
-        self.newest = self.newest.max(entry.newest_revision());
-        self.live += usize::from(entry.newest().is_some());
-        self.entries.push(entry);
-    }
-
-    /// All entries were pushed.
-    pub(super) fn complete(mut self) -> Block {
-        self.heads.remake(&self.entries);
-        self
     }
 
     /// Puts a change `into` the entry of its key, which says what it replaced there: `None` where that has stayed as it was.
@@ -114,9 +108,8 @@ impl Block {
     ) -> Option<Replaced> {
         self.newest = self.newest.max(change.revision);
         let key = change.key.as_slice();
-        let known = self.find(Tagged { key, tag }).and_then(|at| self.entries.get_mut(at));
-        let (replaced, was_live, is_live) = match known {
-            Some(entry) => {
+        let (replaced, was_live, is_live) = match self.entries.get_mut(Tagged { key, tag }) {
+            Some((_, entry)) => {
                 let was_live = entry.newest().is_some();
                 (into(entry, change)?, was_live, entry.newest().is_some())
             }
@@ -124,9 +117,8 @@ impl Block {
                 let (Ok(at) | Err(at)) = self.heads.find(key, &self.entries);
                 let entry = Entry::created_by(change);
                 let is_live = entry.newest().is_some();
-                self.entries.insert(at, entry);
+                self.entries.insert(at, entry, tag);
                 self.heads.inserted(at, &self.entries);
-                self.tags.0.insert(at, tag);
                 (Replaced::default(), false, is_live)
             }
         };
@@ -143,15 +135,12 @@ impl Block {
     }
 
     fn change_entry(&mut self, key: Tagged<'_>, change: impl FnOnce(&mut Entry) -> bool) {
-        let Some(at) = self.find(key) else { return };
-        let Some(entry) = self.entries.get_mut(at) else { return };
+        let Some((cell, entry)) = self.entries.get_mut(key) else { return };
         let was_live = entry.newest().is_some();
         let stays = change(entry);
         let is_live = stays && entry.newest().is_some();
         if !stays {
-            self.entries.remove(at);
-            self.heads.removed(at);
-            self.tags.0.remove(at);
+            self.heads.removed(self.entries.remove(cell));
         }
         self.live = self.live + usize::from(is_live) - usize::from(was_live);
     }
@@ -162,23 +151,14 @@ impl Block {
             return None;
         }
         let middle = self.entries.len() / 2;
-        let (entries, tags) = (self.entries.split_off(middle), Tags(self.tags.0.split_off(middle)));
-        let live = entries.iter().filter(|entry| entry.newest().is_some()).count();
-        self.live -= live;
-        self.heads.remake(&self.entries);
-        Some(Block { entries, heads: Heads::default(), tags, live, newest: self.newest }.complete())
+        let mut sorted = std::mem::take(&mut self.entries).into_sorted();
+        *self = Block::of(sorted.by_ref().take(middle));
+        Some(Block::of(sorted))
     }
 
     /// Takes over the entries of the block behind this one.
-    pub(super) fn append(&mut self, mut behind: Block) {
-        self.entries.append(&mut behind.entries);
-        self.tags.0.append(&mut behind.tags.0);
-        self.live += behind.live;
-        self.newest = self.newest.max(behind.newest);
-        self.heads.remake(&self.entries);
-    }
-
-    fn find(&self, Tagged { key, tag }: Tagged<'_>) -> Option<usize> {
-        self.tags.find(tag, |at| self.entries.get(at).is_some_and(|entry| *entry.key == *key))
+    pub(super) fn append(&mut self, behind: Block) {
+        *self =
+            Block::of(std::mem::take(&mut self.entries).into_sorted().chain(behind.entries.into_sorted()));
     }
 }

@@ -1,26 +1,27 @@
-use super::heads::{Heads, Keyed};
+use super::heads::{Heads, Sorted};
 
 /// Where the blocks of an index begin, apart from the first one: no key of a block lies below its bound, and none of the block
 /// before at or above it. What is deleted moves no bound.
 #[derive(Debug, Default)]
 pub(super) struct Bounds {
-    bounds: Vec<Bound>,
+    bounds: Vec<Box<[u8]>>,
     heads: Heads<4>,
 }
 
-#[derive(Debug)]
-struct Bound(Box<[u8]>);
+impl Sorted for Vec<Box<[u8]>> {
+    fn len(&self) -> usize {
+        Vec::len(self)
+    }
 
-impl Keyed for Bound {
-    fn key(&self) -> &[u8] {
-        &self.0
+    fn key(&self, at: usize) -> &[u8] {
+        self.get(at).map_or(&[], |bound| bound)
     }
 }
 
 impl Bounds {
     /// Bounds in ascending order.
     pub(super) fn new(bounds: impl Iterator<Item = Box<[u8]>>) -> Bounds {
-        let bounds: Vec<Bound> = bounds.map(Bound).collect();
+        let bounds: Vec<_> = bounds.collect();
         let mut heads = Heads::default();
         heads.remake(&bounds);
         Bounds { bounds, heads }
@@ -36,7 +37,7 @@ impl Bounds {
 
     /// A block was put behind the one at this place: keys from `bound` on are there.
     pub(super) fn split(&mut self, at: usize, bound: &[u8]) {
-        self.bounds.insert(at, Bound(bound.into()));
+        self.bounds.insert(at, bound.into());
         self.heads.inserted(at, &self.bounds);
     }
 

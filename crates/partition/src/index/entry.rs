@@ -2,8 +2,6 @@ use std::collections::VecDeque;
 
 use model::{Change, ChangeKind, KeyMeta, LeaseId, Revision};
 
-use super::heads::Keyed;
-
 /// A key with its newest version and, where history still needs them, the ones that it replaced.
 ///
 /// A deletion is a version too, with version number 0.
@@ -45,12 +43,6 @@ fn tombstone(revision: Revision) -> KeyMeta {
 
 fn live(meta: KeyMeta) -> Option<KeyMeta> {
     (meta.version != 0).then_some(meta)
-}
-
-impl Keyed for Entry {
-    fn key(&self) -> &[u8] {
-        &self.key
-    }
 }
 
 impl Entry {

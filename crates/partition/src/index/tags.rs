@@ -19,7 +19,7 @@ impl<'a> Tagged<'a> {
     }
 }
 
-/// The tags of a block's keys, in their order. They lie side by side, so whoever looks for one key reads them, and then most
+/// The tags of a block's keys. They lie side by side, so whoever looks for one key reads them, and then most
 /// likely that key alone, however much it looks like its neighbours.
 #[derive(Debug, Default)]
 pub(super) struct Tags(pub(super) Vec<u16>);
@@ -30,7 +30,7 @@ impl Tags {
         self.0.chunks(CHUNK).enumerate().find_map(|(number, chunk)| {
             // Without a way out in between, so that the compiler compares many with one instruction.
             let is_here = chunk.iter().fold(false, |is_here, other| is_here | (*other == tag));
-            let places = chunk.iter().enumerate().filter(|(_, other)| is_here && **other == tag);
+            let places = is_here.then_some(chunk)?.iter().enumerate().filter(|(_, other)| **other == tag);
             places.map(|(at, _)| number * CHUNK + at).find(|&at| is_right(at))
         })
     }
