@@ -53,24 +53,17 @@ pub(crate) fn put_varint(to: &mut impl BufMut, mut number: u64) {
 }
 
 /// Reads a value from front to back; every method fails rather than reads past the end.
-pub(crate) struct Reader {
-    rest: Bytes,
+pub(crate) struct Reader<B = Bytes> {
+    rest: B,
 }
 
-impl Reader {
-    pub(crate) fn new(value: Bytes) -> Reader {
+impl<B: Buf> Reader<B> {
+    pub(crate) fn new(value: B) -> Reader<B> {
         Reader { rest: value }
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, &'static str> {
-        let byte = *self.rest.first().ok_or("it ends early")?;
-        self.rest.advance(1);
-        Ok(byte)
-    }
-
-    pub(crate) fn u128(&mut self) -> Result<u128, &'static str> {
-        let bytes = self.take(16)?;
-        Ok(u128::from_be_bytes(bytes.as_ref().try_into().map_err(|_| "it ends early")?))
+        self.rest.try_get_u8().map_err(|_| "it ends early")
     }
 
     pub(crate) fn varint(&mut self) -> Result<u64, &'static str> {
@@ -103,15 +96,28 @@ impl Reader {
         u32::try_from(self.varint()?).map_err(|_| "a number is too large")
     }
 
-    pub(crate) fn bytes(&mut self) -> Result<Bytes, &'static str> {
-        let length = usize::try_from(self.varint()?).map_err(|_| "a length is too large")?;
-        self.take(length)
+    pub(crate) fn u128(&mut self) -> Result<u128, &'static str> {
+        self.rest.try_get_u128().map_err(|_| "it ends early")
     }
 
-    fn take(&mut self, length: usize) -> Result<Bytes, &'static str> {
-        if length > self.rest.len() {
-            return Err("it ends early");
-        }
+    /// The length of what follows, which is there.
+    fn length(&mut self) -> Result<usize, &'static str> {
+        let length = usize::try_from(self.varint()?).map_err(|_| "a length is too large")?;
+        if length > self.rest.remaining() { Err("it ends early") } else { Ok(length) }
+    }
+}
+
+impl<'a> Reader<&'a [u8]> {
+    /// For who only looks: a part of [`Bytes`] counts its owners, which takes longer than all the reading.
+    pub(crate) fn slice(&mut self) -> Result<&'a [u8], &'static str> {
+        let length = self.length()?;
+        self.rest.split_off(..length).ok_or("it ends early")
+    }
+}
+
+impl Reader {
+    pub(crate) fn bytes(&mut self) -> Result<Bytes, &'static str> {
+        let length = self.length()?;
         Ok(self.rest.split_to(length))
     }
 

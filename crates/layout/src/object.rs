@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use model::{Key, KeyMeta, KeyRange, LeaseId, RangeEnd, Revision};
 
-use crate::codec::{CHECKSUM_LEN, Damaged, put_varint, seal, unseal};
+use crate::codec::{CHECKSUM_LEN, Damaged, Reader, put_varint, seal, unseal};
 use crate::keyspace::{KeySpace, Kind, Span, put_ordered, take_ordered};
 
 const PUT: u8 = 1;
@@ -26,6 +26,11 @@ impl KeySpace {
         put_ordered(&mut record, key);
         record.put_u64(revision.get().unsigned_abs());
         record.freeze()
+    }
+
+    /// Where the object of an encoded `KeyValue` is.
+    pub fn object_key_of(&self, key_value: &[u8]) -> Result<Bytes, &'static str> {
+        Ok(self.object_key(key_in(key_value)?, meta_of(key_value)?.mod_revision))
     }
 
     /// The object records of all keys in `range`, every revision of each.
@@ -134,9 +139,13 @@ pub fn without_value(key_value: &Bytes) -> Result<Bytes, &'static str> {
 
 /// The key in an encoded `KeyValue`, sharing its bytes.
 pub fn key_of(key_value: &Bytes) -> Result<Bytes, &'static str> {
-    let mut reader = crate::codec::Reader::new(key_value.clone());
+    Ok(key_value.slice_ref(key_in(key_value)?))
+}
+
+fn key_in(key_value: &[u8]) -> Result<&[u8], &'static str> {
+    let mut reader = Reader::new(key_value);
     match reader.u8() {
-        Ok(FIELD_KEY) => reader.bytes(),
+        Ok(FIELD_KEY) => reader.slice(),
         _ => Err("it does not begin with its key"),
     }
 }
@@ -151,7 +160,7 @@ pub fn encode_deleted(key: &[u8], revision: Revision) -> Bytes {
 
 /// The value in an encoded `KeyValue`, sharing its bytes.
 pub fn value_of(key_value: &Bytes) -> Result<Bytes, &'static str> {
-    let mut reader = crate::codec::Reader::new(key_value.clone());
+    let mut reader = Reader::new(key_value.clone());
     loop {
         let Ok(tag) = reader.u8() else {
             return Ok(Bytes::new());
@@ -166,16 +175,16 @@ pub fn value_of(key_value: &Bytes) -> Result<Bytes, &'static str> {
 }
 
 /// The facts that an encoded `KeyValue` states about its version.
-pub fn meta_of(key_value: &Bytes) -> Result<KeyMeta, &'static str> {
-    let mut reader = crate::codec::Reader::new(key_value.clone());
+pub fn meta_of(key_value: &[u8]) -> Result<KeyMeta, &'static str> {
+    let mut reader = Reader::new(key_value);
     let (mut created, mut modified, mut version, mut lease, mut value_len) = (0, 0, 0, 0, 0);
     while let Ok(tag) = reader.u8() {
         match tag {
-            FIELD_KEY => drop(reader.bytes()?),
+            FIELD_KEY => _ = reader.slice()?,
             FIELD_CREATE_REVISION => created = reader.positive()?,
             FIELD_MOD_REVISION => modified = reader.positive()?,
             FIELD_VERSION => version = reader.positive()?,
-            FIELD_VALUE => value_len = reader.bytes()?.len(),
+            FIELD_VALUE => value_len = reader.slice()?.len(),
             FIELD_LEASE => lease = reader.varint()?.cast_signed(),
             _ => return Err("it has a field that no KeyValue has"),
         }

@@ -208,6 +208,10 @@ impl View {
                 return Ok(state.index.count(range, self.revision));
             }
         }
+        Box::pin(self.count_in_engine(range)).await
+    }
+
+    async fn count_in_engine(&self, range: &KeyRange) -> Result<usize, ReadFailure> {
         let mut count = 0;
         let mut rest = Some(range.clone());
         while let Some(range) = rest {
@@ -228,9 +232,14 @@ impl View {
             return Ok(Page { found: Vec::new(), rest: None });
         }
         let in_index = ChunkLimits { keys_max: limits.keys_max.min(KEYS_PER_LOOK_MAX), ..limits };
-        if let Some(page) = self.page_of_index(range, in_index) {
-            return Ok(page);
+        match self.page_of_index(range, in_index) {
+            Some(page) => Ok(page),
+            // In a box, as all that is large and rare: else every read would take room for it.
+            None => Box::pin(self.page_of_engine(range, limits)).await,
         }
+    }
+
+    async fn page_of_engine(&self, range: &KeyRange, limits: ChunkLimits) -> Result<Page, ReadFailure> {
         let snapshot = self.shared.engine.snapshot().await?;
         let page = self.page_of_objects(snapshot.as_ref(), range, limits).await;
         // Read last in the same snapshot: below the compacted revision, versions may have been missing above.

@@ -178,7 +178,8 @@ impl Sequencer {
         // Where there is no limit, a range must not end the batch: those behind it would wait for a commit more.
         let of_range = if changes_max == usize::MAX { 1 } else { changes_max };
         let (mut weight_bytes, mut changes) = self.weigh(&first, of_range);
-        let mut gathered = vec![first];
+        let mut gathered = Vec::with_capacity(BATCH_TXNS_MAX.min(1 + commands.len()));
+        gathered.push(first);
         while gathered.len() < BATCH_TXNS_MAX && weight_bytes < bytes_max && changes < changes_max {
             let Ok(command) = commands.try_recv() else { break };
             let (more_bytes, more_changes) = self.weigh(&command, of_range);

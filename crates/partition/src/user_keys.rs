@@ -323,7 +323,7 @@ impl UserKeys {
     /// here yet is asked of the leader.
     pub async fn serializable_view(&self, at: ReadRevision) -> Result<View, ReadFailure> {
         match self.open(at).await {
-            Err(ReadFailure::FutureRevision) if !self.role.leads() => self.view(at).await,
+            Err(ReadFailure::FutureRevision) if !self.role.leads() => Box::pin(self.view(at)).await,
             known => known,
         }
     }
@@ -440,9 +440,9 @@ impl UserKeys {
         let permits = (weight_bytes / ROOM_BYTES_PER_PERMIT + 1).min(ROOM_PERMITS);
         let permits = u32::try_from(permits).unwrap_or(u32::MAX);
         let room = self.room.clone().acquire_many_owned(permits).await.map_err(|_| stopping())?;
+        let place = commands.reserve().await.map_err(|_| stopping())?;
         let (to, answer) = oneshot::channel();
-        let reply = Reply { to, room, weight_bytes, partitions: 0, traced };
-        commands.send(command(reply)).await.map_err(|_| stopping())?;
+        place.send(command(Reply { to, room, weight_bytes, partitions: 0, traced }));
         let lost = || TxnFailure::Undetermined("the store stopped before it answered".to_owned());
         answer.await.unwrap_or_else(|_| Err(lost()))
     }

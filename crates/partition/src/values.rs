@@ -85,7 +85,7 @@ impl Values {
                 missing.push((loaded.len(), version));
                 loaded.push(Bytes::new());
                 if missing_bytes >= FETCH_BYTES_MAX || missing.len() >= FETCH_RECORDS_MAX {
-                    self.fetch(&missing, &mut loaded, at).await?;
+                    Box::pin(self.fetch(&missing, &mut loaded, at)).await?;
                     missing.clear();
                     missing_bytes = 0;
                 }
@@ -93,7 +93,9 @@ impl Values {
             };
             loaded.push(key_value);
         }
-        self.fetch(&missing, &mut loaded, at).await?;
+        if !missing.is_empty() {
+            Box::pin(self.fetch(&missing, &mut loaded, at)).await?;
+        }
         Ok(loaded)
     }
 
@@ -103,9 +105,6 @@ impl Values {
         loaded: &mut [Bytes],
         at: Revision,
     ) -> Result<(), ReadFailure> {
-        if missing.is_empty() {
-            return Ok(());
-        }
         let keys: Vec<Bytes> = missing.iter().map(|(_, found)| found.object_key.clone()).collect();
         // Without a snapshot: an object never changes, and once it is gone it does not come back.
         let records = self.engine.get_many(&keys).await?;

@@ -63,7 +63,7 @@ impl Backend {
             return Ok(());
         }
         warn!(quota_bytes, "the quota is used up: raising the alarm NOSPACE");
-        system.raise(Alarm::NoSpace).await.map_err(failure::system)?;
+        Box::pin(system.raise(Alarm::NoSpace)).await.map_err(failure::system)?;
         Err(EtcdError::NoSpace.into())
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 
 use crate::config::ClientLimits;
 use crate::tls::ClientName;
-pub(crate) use call::{AnswerBytes, Call, ROOM_AGAIN_AFTER, head_bytes};
+pub(crate) use call::{Call, ROOM_AGAIN_AFTER, head_bytes};
 pub(crate) use observers::Observers;
 #[cfg(test)]
 use stalls::STALL_TIME_MAX;

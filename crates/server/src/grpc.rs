@@ -8,8 +8,10 @@ mod request_body;
 mod response_body;
 mod services;
 
+use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use http::{HeaderMap, Request, Response, Version, header};
 use http_body::Body as HttpBody;
 use tonic::Status;
@@ -19,7 +21,7 @@ use tonic_health::server::HealthReporter;
 use tracing::{Instrument, Span};
 
 use crate::backend::Backend;
-use crate::clients::{AnswerBytes, Caller, head_bytes};
+use crate::clients::{Caller, head_bytes};
 use crate::metrics::Metrics;
 use crate::peer::forward::{CARRY_OUT, OWN, is_endless};
 use crate::peer::packed::ForMembers;
@@ -58,48 +60,50 @@ impl Grpc {
     }
 
     /// Answers a call; every call has an answer.
-    pub(crate) async fn call<B>(&self, request: Request<B>) -> Response<Body>
+    ///
+    /// It begins at once, so that the future has no room for the request: hundreds wait at a time, and should fit into the processor's
+    /// cache together.
+    pub(crate) fn call<B>(&self, request: Request<B>) -> impl Future<Output = Response<Body>>
     where
         B: HttpBody<Data = bytes::Bytes> + Send + Unpin + 'static,
         B::Error: Into<tonic::codegen::StdError> + Send,
     {
         let Backend { metrics, clock, stopping, .. } = self.backend.as_ref();
         let path = request.uri().path();
-        let Some(method) = metrics.grpc.method(path) else { return self.unknown(path).into_http() };
+        let Some(method) = metrics.grpc.method(path) else {
+            return ready(self.unknown(path).into_http()).left_future();
+        };
         let counted = Counted::begin(method.clone(), metrics.grpc.sent_bytes.clone(), clock.clone());
         let span = match &self.backend.traces {
             Some(traces) if !method.is_endless => traces.of_client(path, request.headers()),
             _ => Span::none(),
         };
         let counted = counted.traced(span.clone());
-        let client = request.extensions().get::<Arc<Caller>>().cloned();
-        let begun = client.as_ref().map(|caller| caller.begin_call(head_bytes(&request)));
-        let call = match begun.transpose() {
+        let client = request.extensions().get::<Arc<Caller>>();
+        let call = match client.map(|caller| caller.begin_call(head_bytes(&request))).transpose() {
             Ok(call) => call,
-            Err(status) => return refuse(counted, metrics, status),
+            Err(status) => return ready(refuse(counted, metrics, status)).left_future(),
         };
         let received = metrics.grpc.received_bytes.clone();
         let message_bytes_max = self.calls.message_bytes_max();
         let request =
             read_along(request, |body| RequestBody::new(body, message_bytes_max, received, call.clone()));
         let change = method.is_change.then(|| metrics.change_begun());
-        let response = answered(self.calls.carry_out(&method.service, request).instrument(span).await);
-        if let Some(change) = change {
-            change.answered(response.headers());
-        }
-        let code = code_of(&response);
-        let stopping = method.is_endless.then(|| stopping.clone());
-        let offered = match (call, client) {
-            (Some(call), Some(client)) => {
-                let made = response.extensions().get::<AnswerBytes>().copied();
-                if let Some(AnswerBytes(bytes)) = made {
-                    call.answer(bytes);
-                }
-                Some(Offered::new(call, client.stalls.begin(), clock.clone(), made.is_some()))
+        let answer = move |response: Response<Body>| {
+            if let Some(change) = change {
+                change.answered(response.headers());
             }
-            _ => None,
+            let code = code_of(&response);
+            let stopping = method.is_endless.then(|| stopping.clone());
+            let offered = call.map(|call| Offered::new(call, response.body(), clock.clone()));
+            response.map(|body| Body::new(Pieces::new(counted.around(body, code, stopping), offered)))
         };
-        response.map(|body| Body::new(Pieces::new(counted.around(body, code, stopping), offered)))
+        self.calls
+            .carry_out(&method.service, request)
+            .instrument(span)
+            .map(answered)
+            .map(answer)
+            .right_future()
     }
 
     /// Answers a call on the members' own port: of their own protocol, or one that a client made elsewhere and that this

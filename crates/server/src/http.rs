@@ -91,7 +91,7 @@ impl Http {
         if let Some(length) = response.body().size_hint().exact() {
             response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
         }
-        let offered = Offered::new(call, caller.stalls.begin(), self.backend.clock.clone(), false);
+        let offered = Offered::new(call, response.body(), self.backend.clock.clone());
         response.map(|body| Body::new(Pieces::new(body, Some(offered))))
     }
 

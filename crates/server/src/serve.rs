@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::{Clock, Shutdown, TaskKind, outbox};
+use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -293,24 +294,22 @@ async fn until_idle(caller: Option<&Caller>, clock: &dyn Clock, mut next_look: D
     }
 }
 
-async fn answer(
-    shared: &Arc<Shared>,
+fn answer(
+    shared: &Shared,
     request: hyper::Request<Incoming>,
     serves: Serves,
     peer: SocketAddr,
-) -> hyper::Response<Body> {
+) -> impl Future<Output = hyper::Response<Body>> {
     let span = debug_span!("request", method = %request.uri().path(), %peer);
-    async {
-        match serves {
-            Serves::Everything if is_grpc(&request) => shared.grpc.call(request).await,
-            Serves::Everything => shared.http.answer(&request).await,
-            Serves::Observation => shared.http.observe(&request).await,
-            // Whatever comes there is answered as gRPC.
-            Serves::Peers => shared.grpc.call_of_peer(request).await,
-        }
-    }
-    .instrument(span)
-    .await
+    // The others in boxes: else each call of a client would take room for them.
+    let answering = span.in_scope(|| match serves {
+        Serves::Everything if is_grpc(&request) => shared.grpc.call(request).left_future(),
+        Serves::Everything => async move { shared.http.answer(&request).await }.boxed().right_future(),
+        Serves::Observation => async move { shared.http.observe(&request).await }.boxed().right_future(),
+        // Whatever comes there is answered as gRPC.
+        Serves::Peers => shared.grpc.call_of_peer(request).boxed().right_future(),
+    });
+    answering.instrument(span)
 }
 
 fn connection_builder(config: &Config, serves: Serves) -> Builder<TokioExecutor> {

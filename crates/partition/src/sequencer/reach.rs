@@ -60,7 +60,7 @@ impl Sequencer {
     }
 
     /// The commands that touch no partition but this one, which is held.
-    fn sort_out(&self, place: usize, commands: Vec<Command>) -> Vec<Command> {
+    fn sort_out(&self, place: usize, mut commands: Vec<Command>) -> Vec<Command> {
         let is_own = |command: &Command, map: &PartitionMap| match command {
             // As when it was sent here.
             Command::Txn(_, reply) if reply.partitions == map.count() => true,
@@ -68,12 +68,12 @@ impl Sequencer {
             Command::Txn(txn, _) => only_touched(txn, map) == Some(place),
             Command::DeleteAttached(..) => true,
         };
-        let (own, others): (Vec<_>, Vec<_>) =
-            self.shared.look_up(|map| commands.into_iter().partition(|command| is_own(command, map)));
+        let others: Vec<_> =
+            self.shared.look_up(|map| commands.extract_if(.., |command| !is_own(command, map)).collect());
         if !others.is_empty() {
             self.send_again(others);
         }
-        own
+        commands
     }
 
     fn send_again(&self, others: Vec<Command>) {

@@ -3,7 +3,6 @@ use std::hash::BuildHasher;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use layout::KeySpace;
-use layout::object::{key_of, meta_of};
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
@@ -63,14 +62,7 @@ impl ValueCache {
     /// The value of a version, if it is here.
     pub(super) fn get(&self, object_key: &Bytes) -> Option<Bytes> {
         let key_value = self.entries.get(&self.hasher.hash_one(object_key.as_ref()))?;
-        self.is_of(object_key, &key_value).then_some(key_value)
-    }
-
-    /// Whether a value is of the version with this object.
-    fn is_of(&self, object_key: &Bytes, key_value: &Bytes) -> bool {
-        let Ok((key, revision)) = self.space.decode_object_key(object_key) else { return false };
-        key_of(key_value).is_ok_and(|found| found == key.bytes())
-            && meta_of(key_value).is_ok_and(|meta| meta.mod_revision == revision)
+        self.space.object_key_of(&key_value).is_ok_and(|found| found == object_key).then_some(key_value)
     }
 }
 

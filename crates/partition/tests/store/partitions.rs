@@ -158,7 +158,7 @@ async fn a_transaction_over_partitions_writes_a_slot_of_each_and_stands_or_falls
             async move {
                 let view = partition.view(ReadRevision::Latest).await.unwrap();
                 let found = view.range(&RangeOp::of(KeyRange::all())).await.unwrap();
-                let revision = |kv| layout::object::meta_of(kv).unwrap().mod_revision.get();
+                let revision = |kv: &bytes::Bytes| layout::object::meta_of(kv).unwrap().mod_revision.get();
                 found.versions.iter().map(revision).collect::<Vec<_>>()
             }
         };

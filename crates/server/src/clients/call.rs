@@ -34,10 +34,6 @@ pub(crate) struct Call {
     answer_bytes: AtomicUsize,
 }
 
-/// How many bytes an answer has that is ready: an extension of the response.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AnswerBytes(pub(crate) usize);
-
 /// A call that was read from its connection, until it begins.
 pub(crate) struct Heard(Arc<Caller>);
 
@@ -157,6 +153,11 @@ impl Client {
 }
 
 impl Call {
+    /// Whose call it is.
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
     /// A message of so many bytes is about to be received; the one before it has been dealt with. Refused when it is
     /// too much.
     pub(crate) fn receive(&self, bytes: usize) -> Result<(), Status> {

@@ -153,18 +153,19 @@ fn txn_at(request: TxnRequest, ops_max: usize, depth_left: usize) -> Result<Txn,
     let (Some(ops_max), Some(depth_left)) = (ops_max.checked_sub(used), depth_left.checked_sub(1)) else {
         return Err(EtcdError::TooManyOps);
     };
-    let branch = |ops: Vec<RequestOp>| -> Result<Vec<Op>, EtcdError> {
-        ops.into_iter().map(|request| op(request, ops_max, depth_left)).collect()
+    // In room of their size, where `collect` would make it for four: most have one of each, and it is kept until they are durable.
+    let mut compares = Vec::with_capacity(request.compare.len());
+    for request in request.compare {
+        compares.extend(compare(request)?);
+    }
+    let branch = |requests: Vec<RequestOp>| -> Result<Vec<Op>, EtcdError> {
+        let mut ops = Vec::with_capacity(requests.len());
+        for request in requests {
+            ops.push(op(request, ops_max, depth_left)?);
+        }
+        Ok(ops)
     };
-    Ok(Txn {
-        compares: request
-            .compare
-            .into_iter()
-            .filter_map(|it| compare(it).transpose())
-            .collect::<Result<_, _>>()?,
-        success: branch(request.success)?,
-        failure: branch(request.failure)?,
-    })
+    Ok(Txn { compares, success: branch(request.success)?, failure: branch(request.failure)? })
 }
 
 fn op(request: RequestOp, ops_max: usize, depth_left: usize) -> Result<Op, EtcdError> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request, Response, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, header};
 use http_body_util::Full;
 use prost::Message;
 use proto::codec::framed;
@@ -26,7 +26,7 @@ use crate::rpc::kv::KvService;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
-/// A method of the service. None of them looks at a call's metadata, and they are given none.
+/// A method of the service. None of them looks at a call's metadata, or answers with any.
 type Method<Q, A> = fn(&KvService, tonic::Request<Q>) -> BoxFuture<'_, Result<tonic::Response<A>, Status>>;
 
 /// The KV service.
@@ -93,13 +93,17 @@ fn as_it_came(path: &'static str, extensions: http::Extensions, said: Bytes) -> 
 }
 
 fn response_of<A: Message>(answer: tonic::Response<A>) -> Result<Response<Body>, Status> {
-    let (metadata, message, extensions) = answer.into_parts();
-    let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
-    let mut response = Response::new(whole_answer(framed(&message)?, trailers));
-    (*response.headers_mut(), *response.extensions_mut()) = (metadata.into_headers(), extensions);
-    response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    let trailers = only(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
+    let mut response = Response::new(whole_answer(framed(answer.get_ref())?, trailers));
+    *response.headers_mut() = only(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     Ok(response)
+}
+
+/// One header, without room for more.
+fn only(name: HeaderName, value: HeaderValue) -> HeaderMap {
+    let mut headers = HeaderMap::with_capacity(1);
+    headers.insert(name, value);
+    headers
 }
 
 #[cfg(test)]

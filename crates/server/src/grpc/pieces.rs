@@ -18,7 +18,7 @@ pub(crate) struct Offered {
     call: Arc<Call>,
     answer: Answer,
     clock: Arc<dyn Clock>,
-    /// Whether the answer was counted before it was made into bytes.
+    /// Whether the answer was counted as a whole.
     is_counted: bool,
 }
 
@@ -37,9 +37,11 @@ struct Piece {
 }
 
 impl Offered {
-    /// `is_counted`: the answer's bytes were counted already.
-    pub(crate) fn new(call: Arc<Call>, answer: Answer, clock: Arc<dyn Clock>, is_counted: bool) -> Offered {
-        Offered { call, answer, clock, is_counted }
+    /// An answer that is there as a whole counts from now on, not only once the connection asks for it.
+    pub(crate) fn new(call: Arc<Call>, body: &impl Body, clock: Arc<dyn Clock>) -> Offered {
+        let whole = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
+        call.answer(whole.unwrap_or(0));
+        Offered { answer: call.caller().stalls.begin(), call, clock, is_counted: whole.is_some() }
     }
 
     fn has_made(&self, bytes: usize) {

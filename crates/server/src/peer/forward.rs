@@ -9,6 +9,7 @@ mod passed;
 mod tries;
 mod turns;
 
+use std::pin::pin;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -169,7 +170,8 @@ impl Forwarding<'_> {
     /// Cancel-safety: a call whose future is dropped may have been carried out or not.
     pub(crate) async fn forward(&self, request: Request<Body>) -> Forwarded {
         let done = match request.uri().path() == KEEP_ALIVE {
-            true => self.pass_through(request).await,
+            // In a box, as all that is rare here: else each write would take room for it.
+            true => Box::pin(self.pass_through(request)).await,
             false => self.send_buffered(request).await,
         };
         let metrics = &self.peers.metrics;
@@ -213,7 +215,7 @@ impl Forwarding<'_> {
             asks_owner = owner.is_none();
             let route = match owner {
                 Some(route) => route,
-                None => self.in_time(late, self.peers.standing.route(None)).await?,
+                None => self.in_time(late, pin!(self.peers.standing.route(None))).await?,
             };
             let asked = match &route {
                 Route::There(connection) => Some(connection.id),
@@ -241,7 +243,7 @@ impl Forwarding<'_> {
                     return Ok(answer(response));
                 }
                 // Nothing was done. After the owner the leader is asked at once.
-                _ if asks_owner => self.in_time(late, tries.again(asked)).await??,
+                _ if asks_owner => Box::pin(self.in_time(late, tries.again(asked))).await??,
                 _ => {}
             }
         }
@@ -264,7 +266,7 @@ impl Forwarding<'_> {
         (connection, late): (&Connection, Duration),
     ) -> Result<Option<Response<Body>>, Status> {
         let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
-        let sending = self.exchange(head, body, connection, brings_little && goes_together(head, body));
+        let sending = pin!(self.exchange(head, body, connection, brings_little && goes_together(head, body)));
         let sent = match may_take_long {
             // An end that is not there shows in the connection.
             true => sending.await,
@@ -306,6 +308,15 @@ impl Forwarding<'_> {
             self.say(&mut headers, head);
             return queue.send(head.uri.path(), headers, body.clone()).await;
         }
+        Box::pin(self.exchange_alone(head, body, connection)).await
+    }
+
+    async fn exchange_alone(
+        &self,
+        head: &Parts,
+        body: &Bytes,
+        connection: &Connection,
+    ) -> Result<Response<Body>, Unsent> {
         let request = self.addressed(head, whole(body), connection).map_err(Unsent::Certainly)?;
         let (head, body) = connection.send(request).await?.into_parts();
         // All of it at once, however fast the client takes it: what is left on the connection holds others up there.

@@ -1,6 +1,8 @@
+use std::pin::pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures_util::TryFutureExt;
 use futures_util::stream::BoxStream;
 use model::{Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{RangeOutcome, ReadFailure, TxnOutcome, UserKeys};
@@ -42,8 +44,8 @@ impl KvService {
             backend.admit(cost_bytes(&txn)).await?;
         }
         let proposal = backend.metrics.proposal_pending();
-        let outcome =
-            backend.within_timeout(async { backend.store.keys.txn(txn).await.map_err(failure::txn) }).await;
+        // Pinned here: a future that is handed on takes its room twice.
+        let outcome = backend.within_timeout(pin!(backend.store.keys.txn(txn).map_err(failure::txn))).await;
         proposal.ended(&outcome);
         let outcome = outcome?;
         backend.metrics.mvcc.observe(&outcome);
