@@ -64,6 +64,15 @@ pub(crate) trait File: Send + Sync + 'static {
         Ok(bytes)
     }
 
+    /// As [`File::read_exact_at`] where the system has all of it in memory, or cannot tell. `false` where that would wait for the
+    /// disk, or fail.
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.read_exact_at(buffer, offset).is_ok()
+    }
+
+    /// Has the disk begin to read these bytes.
+    fn will_read(&self, _len: usize, _offset: u64) {}
+
     /// Writes all of `bytes` at `offset`, or fails with any part of it written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 

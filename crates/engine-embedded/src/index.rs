@@ -46,8 +46,19 @@ impl Index {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Entry> {
-        let (_, leaf) = self.leaves.range::<[u8], _>(up_to(key)).next_back()?;
-        leaf.find(key).ok().map(|at| Entry::decode(leaf.payload(at)))
+        self.getter()(key)
+    }
+
+    /// Gets one key after the other, each first in the leaf of the one before: those of a list are neighbours.
+    pub(crate) fn getter(&self) -> impl FnMut(&[u8]) -> Option<Entry> {
+        let mut last = None;
+        move |key| {
+            let get = |leaf: &Leaf| leaf.find(key).ok().map(|at| Entry::decode(leaf.payload(at)));
+            last.and_then(get).or_else(|| {
+                last = self.leaves.range::<[u8], _>(up_to(key)).next_back().map(|(_, leaf)| leaf);
+                last.and_then(get)
+            })
+        }
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {

@@ -1,10 +1,11 @@
 //! Reads records by position and checks each: its checksum, and that it is the record that was asked for.
 
-use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use engine::ReadError;
+use foldhash::HashMap;
 
 use crate::format::{Record, RecordKind, record_len, segment_name};
 use crate::fs::{File, Fs, is_unreadable};
@@ -47,83 +48,127 @@ impl Files {
         }
     }
 
-    /// Reads values that are [in the order of the files](in_order), and hands each to `put` with its slot.
+    /// Reads values that are [in the order of the files](in_order) up to the first that would wait for the disk, and hands each to
+    /// `put` with its slot. Returns how many.
+    pub(crate) fn read_cached(
+        &self,
+        fs: &dyn Fs,
+        wanted: &[Wanted],
+        memory: Memory,
+        mut put: impl FnMut(usize, Bytes),
+    ) -> Result<usize, ReadError> {
+        // One allocation for all that may share it.
+        let is_common = |run: &Run<'_>| memory == Memory::Shared && run.is_dense();
+        let mut common = BytesMut::zeroed(runs(wanted).filter(is_common).map(|run| run.len).sum());
+        let mut done = 0;
+        for run in runs(wanted) {
+            let mut read = if is_common(&run) { common.split_to(run.len) } else { BytesMut::zeroed(run.len) };
+            if !self.of(fs, &run)?.read_cached_at(&mut read, run.start) {
+                break;
+            }
+            run.hand_out(fs, &read.freeze(), memory, &mut put)?;
+            done += run.wanted.len();
+        }
+        Ok(done)
+    }
+
+    /// As [`Files::read_cached`], all of them. Blocks.
     pub(crate) fn read(
         &self,
         fs: &dyn Fs,
-        mut rest: &[Wanted],
+        wanted: &[Wanted],
         memory: Memory,
         mut put: impl FnMut(usize, Bytes),
     ) -> Result<(), ReadError> {
-        while let Some(first) = rest.first() {
-            let start = u64::from(first.entry.offset);
-            let mut end = start + len(first);
-            let mut count = 1;
-            for next in &rest[1..] {
-                let offset = u64::from(next.entry.offset);
-                let next_end = offset + len(next);
-                if next.entry.segment != first.entry.segment
-                    || offset > end + GAP_MAX
-                    || next_end - start > READ_MAX
-                {
-                    break;
-                }
-                // The same record may be asked for twice.
-                end = end.max(next_end);
-                count += 1;
-            }
-            let (run, behind) = rest.split_at(count);
-            self.read_run(fs, run, (start, end), memory, &mut put)?;
-            rest = behind;
+        // A disk does many reads in little more time than one.
+        for run in runs(wanted).skip(1) {
+            self.of(fs, &run)?.will_read(run.len, run.start);
+        }
+        for run in runs(wanted) {
+            let read =
+                self.of(fs, &run)?.read_at(run.len, run.start).map_err(|error| run.failure(fs, &error))?;
+            run.hand_out(fs, &read.into(), memory, &mut put)?;
         }
         Ok(())
     }
 
-    /// Reads records that lie between these offsets.
-    fn read_run(
+    fn of(&self, fs: &dyn Fs, run: &Run<'_>) -> Result<&dyn File, ReadError> {
+        let missing =
+            || ReadError::Corrupt(format!("the index names the segment {}, which is not open", run.path(fs)));
+        self.0.get(&run.segment).map(Arc::as_ref).ok_or_else(missing)
+    }
+}
+
+/// Records that are read at once, and where they lie.
+struct Run<'a> {
+    wanted: &'a [Wanted],
+    segment: u32,
+    start: u64,
+    len: usize,
+}
+
+fn runs(mut rest: &[Wanted]) -> impl Iterator<Item = Run<'_>> {
+    std::iter::from_fn(move || {
+        let first = rest.first()?;
+        let (segment, start) = (first.entry.segment, u64::from(first.entry.offset));
+        let mut end = start + len(first);
+        let mut count = 1;
+        for next in &rest[1..] {
+            let offset = u64::from(next.entry.offset);
+            let next_end = offset + len(next);
+            if next.entry.segment != segment || offset > end + GAP_MAX || next_end - start > READ_MAX {
+                break;
+            }
+            // The same record may be asked for twice.
+            end = end.max(next_end);
+            count += 1;
+        }
+        Some(Run { wanted: rest.split_off(..count)?, segment, start, len: (end - start) as usize })
+    })
+}
+
+impl Run<'_> {
+    /// Whether no more of it lies between the records than in them.
+    fn is_dense(&self) -> bool {
+        self.wanted.iter().map(len).sum::<u64>() >= self.len as u64 / 2
+    }
+
+    /// Hands the values in what was read to `put`.
+    fn hand_out(
         &self,
         fs: &dyn Fs,
-        run: &[Wanted],
-        (start, end): (u64, u64),
+        read: &Bytes,
         memory: Memory,
         put: &mut impl FnMut(usize, Bytes),
     ) -> Result<(), ReadError> {
-        let segment = run[0].entry.segment;
-        // Only for who is told of trouble.
-        let path = || fs.path(&segment_name(segment));
-        let Some(file) = self.0.get(&segment) else {
-            let text = format!("the index names the segment {}, which is not open", path().display());
-            return Err(ReadError::Corrupt(text));
-        };
-        let read = file.read_at((end - start) as usize, start).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => {
-                ReadError::Corrupt(format!("{} ends before offset {end}", path().display()))
-            }
-            _ if is_unreadable(&error) => {
-                ReadError::Corrupt(format!("{} cannot be read at offset {start}: {error}", path().display()))
-            }
-            _ => ReadError::Unavailable(format!(
-                "could not read {} at offset {start}: {error}",
-                path().display()
-            )),
-        })?;
-        let read = Bytes::from(read);
-        // Not where more would be kept of what lies between the values than of themselves.
-        let is_dense = || run.iter().map(len).sum::<u64>() >= (end - start) / 2;
-        let shares = run.len() == 1 || (memory == Memory::Shared && is_dense());
-        for wanted in run {
-            let from = (u64::from(wanted.entry.offset) - start) as usize;
-            let value = check(&read[from..], wanted).map_err(|reason| {
-                ReadError::Corrupt(format!(
-                    "{} at offset {}: {reason}; it belongs to the key {}",
-                    path().display(),
-                    wanted.entry.offset,
-                    wanted.key.escape_ascii()
-                ))
-            })?;
+        let shares = self.wanted.len() == 1 || (memory == Memory::Shared && self.is_dense());
+        for wanted in self.wanted {
+            let offset = wanted.entry.offset;
+            let value =
+                check(&read[(u64::from(offset) - self.start) as usize..], wanted).map_err(|reason| {
+                    let (path, key) = (self.path(fs), wanted.key.escape_ascii());
+                    ReadError::Corrupt(format!(
+                        "{path} at offset {offset}: {reason}; it belongs to the key {key}"
+                    ))
+                })?;
             put(wanted.slot, if shares { read.slice_ref(value) } else { Bytes::copy_from_slice(value) });
         }
         Ok(())
+    }
+
+    fn failure(&self, fs: &dyn Fs, error: &io::Error) -> ReadError {
+        let (path, start, end) = (self.path(fs), self.start, self.start + self.len as u64);
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => ReadError::Corrupt(format!("{path} ends before offset {end}")),
+            _ if is_unreadable(error) => {
+                ReadError::Corrupt(format!("{path} cannot be read at offset {start}: {error}"))
+            }
+            _ => ReadError::Unavailable(format!("could not read {path} at offset {start}: {error}")),
+        }
+    }
+
+    fn path(&self, fs: &dyn Fs) -> String {
+        fs.path(&segment_name(self.segment)).display().to_string()
     }
 }
 

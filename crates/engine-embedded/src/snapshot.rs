@@ -15,7 +15,7 @@ const LOOKS_MAX: usize = 512;
 /// Values, and their bytes, that are read before others have their turn.
 const VALUES_DIRECT_MAX: usize = 64;
 const BYTES_DIRECT_MAX: usize = 256 << 10;
-/// If that takes longer, the disk is asked: then whoever reads more does so on a thread for blocking work.
+/// If that takes longer, the disk is asked, though the file system has not said so.
 const DIRECT_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// A view of the batches up to one of them.
@@ -51,16 +51,16 @@ pub(crate) async fn get_many(
 /// Looks up keys, a bounded number under each hold of the lock.
 fn look_up(shared: &Shared, keys: &[Bytes], at: Option<u64>) -> Result<(Files, Vec<Wanted>), ReadError> {
     let mut files = Files::default();
-    let mut wanted = Vec::new();
+    let mut wanted = Vec::with_capacity(keys.len());
     for (chunk_number, chunk) in keys.chunks(LOOKS_MAX).enumerate() {
         let state = shared.state.read();
         if let Some(reason) = &state.closed {
             return Err(ReadError::Closed(reason.clone()));
         }
         // The index may have a part of the batch behind it.
-        let at = at.unwrap_or(state.applied);
+        let mut get = state.getter(at.unwrap_or(state.applied));
         for (number, key) in chunk.iter().enumerate() {
-            if let Some(entry) = state.get(key, at) {
+            if let Some(entry) = get(key) {
                 files.keep(&state, &entry);
                 wanted.push(Wanted { key: key.clone(), entry, slot: chunk_number * LOOKS_MAX + number });
             }
@@ -70,7 +70,7 @@ fn look_up(shared: &Shared, keys: &[Bytes], at: Option<u64>) -> Result<(Files, V
 }
 
 /// Reads values: here in portions, as long as the system has the files in memory, because what another thread has read is not in
-/// this one's cache; the rest on a thread for blocking work.
+/// this one's cache; the rest on a thread for blocking work, so that nobody else waits for the disk.
 async fn read<T: Send + 'static>(
     shared: &Arc<Shared>,
     (files, wanted): (Files, Vec<Wanted>),
@@ -84,20 +84,22 @@ async fn read<T: Send + 'static>(
     loop {
         let end = done + portion(&wanted[done..]);
         let begun = clock.now();
-        files.read(shared.fs.as_ref(), &wanted[done..end], memory, |slot, value| {
+        done += files.read_cached(shared.fs.as_ref(), &wanted[done..end], memory, |slot, value| {
             put(&mut slots, slot, value)
         })?;
-        done = end;
         if done == wanted.len() {
             return Ok(slots);
         }
-        if clock.now().saturating_sub(begun) > DIRECT_TIME_MAX {
+        if done < end || clock.now().saturating_sub(begun) > DIRECT_TIME_MAX {
             break;
         }
         tokio::task::yield_now().await;
     }
+    let turn = shared.disk_reads.clone().acquire_owned().await;
     let shared = shared.clone();
     let rest = move || {
+        // Also when nobody waits for it any more.
+        let _turn = turn;
         files
             .read(shared.fs.as_ref(), &wanted[done..], memory, |slot, value| put(&mut slots, slot, value))
             .map(|()| slots)

@@ -179,11 +179,12 @@ impl State {
         files
     }
 
-    /// The record of `key` in the snapshot `at`.
-    pub(crate) fn get(&self, key: &[u8], at: u64) -> Option<Entry> {
-        match self.undo.before(key, at) {
+    /// Gets the records of keys in the snapshot `at`.
+    pub(crate) fn getter(&self, at: u64) -> impl FnMut(&[u8]) -> Option<Entry> {
+        let mut newest = self.index.getter();
+        move |key| match self.undo.before(key, at) {
             Some(version) => version.clone(),
-            None => self.index.get(key),
+            None => newest(key),
         }
     }
 

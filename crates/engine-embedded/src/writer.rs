@@ -3,12 +3,12 @@
 
 mod stage;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engine::CommitError;
+use foldhash::HashMap;
 use parking_lot::{RwLockWriteGuard, lock_api};
 use tracing::{error, warn};
 
@@ -79,7 +79,7 @@ impl Writer {
             shared,
             log,
             pending: Vec::new(),
-            overlay: HashMap::new(),
+            overlay: HashMap::default(),
             overlaid: 0,
             broken: None,
             look_again_at: Duration::ZERO,

@@ -1,12 +1,14 @@
 use std::fs;
-use std::io;
+use std::io::{self, IoSliceMut};
+use std::num::NonZero;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::buffer::spare_capacity;
-use rustix::fs::{FallocateFlags, fallocate};
-use rustix::io::{Errno, pread};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
 
 use super::{File, Fs, LockError};
 
@@ -32,7 +34,7 @@ impl RealFs {
     }
 
     fn open_with(&self, name: &str, options: &mut fs::OpenOptions) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(RealFile(options.read(true).write(true).mode(0o600).open(self.dir.join(name))?)))
+        Ok(Arc::new(RealFile::new(options.read(true).write(true).mode(0o600).open(self.dir.join(name))?)))
     }
 }
 
@@ -106,7 +108,11 @@ pub(super) fn holder(lock: &Path) -> Option<u32> {
     fs::read_to_string(lock).ok().and_then(|text| text.trim().parse().ok())
 }
 
-struct RealFile(fs::File);
+struct RealFile {
+    file: fs::File,
+    /// Whether its file system says when a read would wait. Not all do.
+    tells_of_waiting: AtomicBool,
+}
 
 /// What the system counts the space of a file in.
 const BLOCK_BYTES: u64 = 512;
@@ -115,12 +121,16 @@ const BLOCK_BYTES: u64 = 512;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 impl RealFile {
+    fn new(file: fs::File) -> RealFile {
+        RealFile { file, tells_of_waiting: AtomicBool::new(true) }
+    }
+
     /// Takes space up to `len` on a file system that cannot be asked for it: what was never written has none.
     fn fill_with_zeros(&self, len: u64) -> io::Result<()> {
-        let mut at = self.0.metadata()?.len();
+        let mut at = self.file.metadata()?.len();
         while at < len {
             let some = ZEROS.len().min(usize::try_from(len - at).unwrap_or(usize::MAX));
-            self.0.write_all_at(&ZEROS[..some], at)?;
+            self.file.write_all_at(&ZEROS[..some], at)?;
             at += some as u64;
         }
         Ok(())
@@ -129,15 +139,15 @@ impl RealFile {
 
 impl File for RealFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(buffer, offset)
+        self.file.read_exact_at(buffer, offset)
     }
 
-    /// Each value that is not in memory is read like this: no zeros are written there first.
+    /// No zeros are written there first.
     fn read_at(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             let from = offset + bytes.len() as u64;
-            match pread(&self.0, spare_capacity(&mut bytes), from) {
+            match pread(&self.file, spare_capacity(&mut bytes), from) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
@@ -147,31 +157,49 @@ impl File for RealFile {
         Ok(bytes)
     }
 
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        if self.tells_of_waiting.load(Ordering::Relaxed) {
+            match preadv2(&self.file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) {
+                Ok(read) => return read == buffer.len(),
+                Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
+                    self.tells_of_waiting.store(false, Ordering::Relaxed);
+                }
+                Err(_) => return false,
+            }
+        }
+        self.read_exact_at(buffer, offset).is_ok()
+    }
+
+    fn will_read(&self, len: usize, offset: u64) {
+        // Only advice: the read tells what is wrong.
+        let _ = fadvise(&self.file, offset, NonZero::new(len as u64), Advice::WillNeed);
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        self.file.write_all_at(bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.0.sync_all()
+        self.file.sync_all()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 
     /// What the file has is not asked for: some file systems want as much free space once more.
     fn allocate(&self, len: u64) -> io::Result<()> {
-        let metadata = self.0.metadata()?;
+        let metadata = self.file.metadata()?;
         let has_holes = metadata.blocks() * BLOCK_BYTES < metadata.len();
         let had = if has_holes { 0 } else { metadata.len() };
         if had >= len {
             return Ok(());
         }
-        match fallocate(&self.0, FallocateFlags::empty(), had, len - had) {
+        match fallocate(&self.file, FallocateFlags::empty(), had, len - had) {
             Ok(()) => Ok(()),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => self.fill_with_zeros(len),
             Err(error) => Err(error.into()),
@@ -179,7 +207,7 @@ impl File for RealFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 }
 
@@ -191,11 +219,23 @@ mod tests {
     fn where_space_cannot_be_asked_for_it_is_written() {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(b"begun", 0).unwrap();
-        let file = RealFile(file);
+        let file = RealFile::new(file);
         file.fill_with_zeros(200_000).unwrap();
         assert_eq!(file.read_at(7, 0).unwrap(), b"begun\0\0");
-        let metadata = file.0.metadata().unwrap();
+        let metadata = file.file.metadata().unwrap();
         assert!(metadata.len() == 200_000 && metadata.blocks() * BLOCK_BYTES >= 200_000);
+    }
+
+    #[test]
+    fn what_is_in_memory_is_read_at_once_and_never_a_part_of_it() {
+        // The second one is of a file system in memory.
+        let in_memory = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
+        for file in [tempfile::tempfile().unwrap(), in_memory.into()].map(RealFile::new) {
+            file.write_all_at(b"value", 0).unwrap();
+            let mut read = [0; 4];
+            assert!(file.read_cached_at(&mut read, 1) && &read == b"alue");
+            assert!(!file.read_cached_at(&mut read, 2));
+        }
     }
 
     /// Some file systems want free space even for what a file has.
@@ -203,9 +243,9 @@ mod tests {
     fn space_that_a_file_has_is_not_asked_for_again() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        RealFile(fs::File::create(&path).unwrap()).allocate(1 << 20).unwrap();
+        RealFile::new(fs::File::create(&path).unwrap()).allocate(1 << 20).unwrap();
         // Nothing can be asked for through a handle like this.
-        let read_only = RealFile(fs::File::open(&path).unwrap());
+        let read_only = RealFile::new(fs::File::open(&path).unwrap());
         read_only.allocate(1 << 20).unwrap();
         read_only.allocate(2 << 20).unwrap_err();
     }

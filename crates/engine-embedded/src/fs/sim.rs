@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, ThreadId};
 
 use base::Random;
 use parking_lot::Mutex;
@@ -26,6 +27,8 @@ pub(crate) struct Faults {
     pub(crate) fsync: bool,
     pub(crate) set_len: bool,
     pub(crate) read: bool,
+    /// What lies behind this offset of a file is not in the system's memory, and this thread must not wait for it.
+    pub(crate) uncached: Option<(u64, ThreadId)>,
     /// The power is cut when this many operations that change something were done.
     pub(crate) power: Option<u64>,
 }
@@ -348,6 +351,8 @@ impl File for SimFile {
         if disk.faults.read {
             return Err(io::Error::other("input/output error"));
         }
+        let waits = |(from, thread)| offset > from && thread == thread::current().id();
+        assert!(!disk.faults.uncached.is_some_and(waits), "a thread waits for the disk that must not");
         let start = offset as usize;
         let Content { now: content, unreadable, .. } = &disk.files[self.id];
         if unreadable.is_some_and(|at| (start..start + buffer.len()).contains(&at)) {
@@ -356,6 +361,11 @@ impl File for SimFile {
         let bytes = content.get(start..start + buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.copy_from_slice(bytes);
         Ok(())
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        let is_cached = self.fs.disk.lock().faults.uncached.is_none_or(|(from, _)| offset <= from);
+        is_cached && self.read_exact_at(buffer, offset).is_ok()
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -89,8 +89,10 @@ proptest! {
         all.iter().for_each(|(key, entry)| builder.push(key, entry));
         let built = builder.finish();
         prop_assert_eq!(&ascending(&built, Bound::Unbounded, None), &all);
+        let mut get = index.getter();
+        prop_assert!(all.iter().all(|(key, entry)| get(key).as_ref() == Some(entry)));
         for (start, end) in &spans {
-            prop_assert_eq!(index.get(start), model.get(start).cloned());
+            prop_assert_eq!(get(start), model.get(start).cloned());
             prop_assert_eq!(built.get(start), model.get(start).cloned());
             let inside = |key: &[u8]| key >= start.as_slice() && end.as_ref().is_none_or(|end| key < end.as_slice());
             let mut expected: Vec<_> = all.iter().filter(|(key, _)| inside(key)).cloned().collect();

@@ -86,7 +86,7 @@ fn versions_are_kept_only_while_a_snapshot_needs_them() {
     for seq in 2..100 {
         put(&mut state, seq, "key", 2);
     }
-    assert_eq!(state.get(b"key", first).unwrap().segment, 1);
+    assert_eq!(state.getter(first)(b"key").unwrap().segment, 1);
     assert_eq!(state.undo.len(), 1, "one snapshot needs one version of a key, however often it changes");
     state.close_snapshot(first);
     assert!(!state.forget(8));

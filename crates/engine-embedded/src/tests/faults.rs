@@ -445,3 +445,22 @@ async fn a_read_that_fails_says_where_and_may_be_tried_again() {
     fs.faults(|faults| faults.read = false);
     assert_eq!(snapshot.get(b"key").await.unwrap().unwrap().len(), 100);
 }
+
+#[tokio::test]
+async fn no_thread_of_the_runtime_waits_for_the_disk_to_read() {
+    let fs = SimFs::default();
+    let engine = open(&fs).unwrap();
+    for number in 0..20_u8 {
+        engine.commit(put(&format!("{number:02}"), vec![number; 3000])).await.unwrap();
+    }
+    let all = dump(&engine).await;
+    // Every other one, so that each is a read of its own.
+    let (keys, values): (Vec<_>, Vec<_>) =
+        all.iter().step_by(2).cloned().map(|(key, value)| (key, Some(value))).unzip();
+    for cached_bytes in [0, 8000] {
+        fs.faults(|faults| faults.uncached = Some((cached_bytes, std::thread::current().id())));
+        assert_eq!(engine.get_many(&keys).await.unwrap(), values);
+        assert_eq!(engine.snapshot().await.unwrap().get(&keys[2]).await.unwrap(), values[2]);
+        assert_eq!(dump(&engine).await, all);
+    }
+}
