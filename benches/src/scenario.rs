@@ -1,6 +1,7 @@
 //! The loads. A scenario is played on an empty store and gives one row or more: what is written in one phase is what
 //! the next one reads.
 
+mod cold;
 mod fleet;
 mod history;
 mod objects;
@@ -194,7 +195,7 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
         all.push(Scenario { name: name.to_owned(), about, rows, value_bytes, play });
     };
     add("node leases", "lease objects of nodes updated in turn", &["node-lease/300c"], 400, Play::NodeLeases);
-    add("cold reads", "single objects read after a restart", &["get-cold/300c"], 512, Play::Cold);
+    add("cold reads", "all objects read after a restart, also from the disk", &cold::ROWS, 512, Play::Cold);
     let rows = ["kubebrain/insert", "kubebrain/insert-read", "kubebrain/delete"];
     add("kubebrain", "the runs of KubeBrain's published table", &rows, 512, Play::KubeBrain);
     let about = "lists of all pods, whole, counted, and under 2,000 updates a second";
@@ -247,7 +248,7 @@ impl Scenario {
         match self.play {
             Play::Objects { clients } => objects::phases(stage, self, clients).await,
             Play::NodeLeases => objects::node_leases(stage, self.value_bytes).await,
-            Play::Cold => objects::cold(stage, self.value_bytes).await,
+            Play::Cold => cold::play(stage, self.value_bytes).await,
             Play::KubeBrain => objects::kubebrain(stage, self.value_bytes).await,
             Play::Pods => pods::play(stage, self.value_bytes).await,
             Play::WatchFanOut => watches::fan_out(stage, self.value_bytes).await,

@@ -263,20 +263,6 @@ pub(super) async fn node_leases(stage: &mut Stage<'_>, value_bytes: usize) -> Re
     Ok(())
 }
 
-/// Reads each object once after a restart. The operating system may still hold the files in memory.
-pub(super) async fn cold(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
-    let row = "get-cold/300c";
-    if !stage.running.can_restart() {
-        stage.note(row, "it cannot be restarted");
-        return Ok(());
-    }
-    let objects = fill(stage, PODS, stage.scale.cold_keys, value_bytes).await?;
-    stage.restart(false).await?;
-    let work = reading(stage, &objects, Pace::full(MANY, stage.scale.scenario_time_max), true);
-    stage.measure(row, work).await?;
-    Ok(())
-}
-
 /// Insert, insert and read, delete: 300 clients, keys of 70 bytes, values of 512.
 pub(super) async fn kubebrain(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     let objects = Objects::none(PODS, value_bytes);

@@ -10,6 +10,7 @@ use proto::etcdserverpb::{
     RangeRequest, RangeResponse, RangeStreamResponse, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::Mutex;
+use tokio::task::LocalSet;
 
 use super::Stage;
 use super::objects::{fill, updating};
@@ -56,7 +57,6 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     if stage.wants("probe/16c") {
         stage.measure("probe/16c", probing(&link, phase)).await?;
     }
-    // The updates have connections of their own, as another client would.
     let pace = Pace { clients: UPDATE_CLIENTS, time: phase, rate: Some(UPDATES_PER_SEC) };
     let row = "update-2000/alone";
     if stage.wants(row) {
@@ -67,7 +67,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
             continue;
         }
         let updates = updating(stage, &others, pace);
-        let lists = listing(&link, phase, streamed, pods);
+        let lists = listing_apart(stage.running.endpoints.clone(), phase, streamed, pods);
         let updated = std::cell::Cell::new((0.0, 0));
         let both = async {
             let (lists, updates) = tokio::try_join!(lists, updates)?;
@@ -101,6 +101,23 @@ pub(super) fn listing(
         };
         drive(&link, Pace::full(1, time), operation).await
     }
+}
+
+/// As [`listing`], with a connection and a thread of its own, as another program would. Else the answers to others would wait here,
+/// behind a page and while that is decoded, and it would count as the server's time.
+async fn listing_apart(
+    endpoints: Vec<String>,
+    time: Duration,
+    streamed: bool,
+    pods: u64,
+) -> Result<Driven, Error> {
+    let list = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        LocalSet::new().block_on(&runtime, async {
+            listing(&Rc::new(Link::open(&endpoints, 1).await?), time, streamed, pods).await
+        })
+    };
+    tokio::task::spawn_blocking(list).await?
 }
 
 /// Page by page, all at the revision of the first.

@@ -1,8 +1,10 @@
 //! What a write costs below Orlop: files, its engine by itself, and plain transactions on TiKV. All of it is done by this
-//! process, so the load generator's CPU time is what it costs.
+//! process, so the load generator's CPU time is what it costs, with making the records: that has rows of its own.
 
 use std::cell::Cell;
 use std::fs::File;
+use std::future::ready;
+use std::hint::black_box;
 use std::io::Write;
 use std::path::Path;
 use std::rc::Rc;
@@ -25,8 +27,15 @@ const TXNS: usize = 12;
 const TXN_OBJECTS: usize = 25;
 
 /// All rows.
-pub(super) const ROWS: [&str; 5] =
-    ["raw/append-1", "raw/append-128", "raw/engine-1", "raw/engine-128", "raw/tikv"];
+pub(super) const ROWS: [&str; 7] = [
+    "raw/records-1",
+    "raw/records-128",
+    "raw/append-1",
+    "raw/append-128",
+    "raw/engine-1",
+    "raw/engine-128",
+    "raw/tikv",
+];
 
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     let records = Records { value: requests::value(value_bytes), next: Cell::new(0) };
@@ -71,6 +80,15 @@ async fn below_one_process(stage: &mut Stage<'_>, records: Rc<Records>) -> Resul
     let dir = stage.running.dir().join("raw");
     std::fs::create_dir_all(&dir)?;
     for objects in BATCHES {
+        let row = format!("raw/records-{objects}");
+        if stage.wants(&row) {
+            let records = records.clone();
+            let operation = move |_: Turn| {
+                black_box(records.of(objects));
+                ready(Ok(Some(objects as u64)))
+            };
+            stage.measure(&row, drive(&link, Pace::full(1, time), operation)).await?;
+        }
         let row = format!("raw/append-{objects}");
         if stage.wants(&row) {
             let file = Rc::new(sized_file(&dir.join(row.replace('/', "-")))?);

@@ -1,0 +1,61 @@
+//! Reads after a restart: while the operating system still has the files in memory, and after it was told to forget them. It
+//! does not forget what a server has mapped, as etcd has all of its file.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::{Advice, fadvise};
+
+use super::Stage;
+use super::objects::{MANY, fill, reading};
+use super::pods::listing;
+use crate::connection::Error;
+use crate::drive::Pace;
+use crate::requests::PODS;
+
+const IN_MEMORY: &str = "get-cold/300c";
+const STREAM: &str = "disk/stream";
+pub(super) const ROWS: [&str; 3] = [IN_MEMORY, "disk/get-300c", STREAM];
+
+/// Time to begin one list, and no second one of that size.
+const ONE_LIST: Duration = Duration::from_millis(100);
+
+/// Each row reads every object once.
+pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
+    if !stage.running.can_restart() {
+        ROWS.into_iter().for_each(|row| stage.note(row, "it cannot be restarted"));
+        return Ok(());
+    }
+    let keys = stage.scale.cold_keys;
+    let objects = fill(stage, PODS, keys, value_bytes).await?;
+    for row in ROWS {
+        if !stage.wants(row) {
+            continue;
+        }
+        stage.restart(false).await?;
+        if row != IN_MEMORY {
+            evict(stage.running.dir())?;
+        }
+        let pace = Pace::full(MANY, stage.scale.scenario_time_max);
+        match row {
+            STREAM => stage.measure(row, listing(&stage.link.clone(), ONE_LIST, true, keys)).await?,
+            _ => stage.measure(row, reading(stage, &objects, pace, true)).await?,
+        };
+    }
+    Ok(())
+}
+
+/// Has the system forget a file, or all below a directory.
+fn evict(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        return path.read_dir()?.try_for_each(|entry| evict(&entry?.path()));
+    }
+    match File::open(path) {
+        Ok(file) => Ok(fadvise(file, 0, None, Advice::DontNeed)?),
+        // The server is at work.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
