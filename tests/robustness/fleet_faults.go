@@ -57,23 +57,27 @@ func killTheLeaderAndAnOwner(r *run) {
 	r.crash(leader, r.one(others))
 }
 
-// stopTheLeader lets it sleep until another one leads, and a while longer.
-func stopTheLeader(r *run) {
-	leader, others := r.fleet.leader()
-	leader.Signal(syscall.SIGSTOP)
-	r.awaitHeir(others)
-	r.pause(r.between(0, time.Second))
-	leader.Signal(syscall.SIGCONT)
+// stopTheLeader lets it sleep until another one leads, and so much and a moment longer.
+func stopTheLeader(longer time.Duration) func(*run) {
+	return func(r *run) {
+		leader, others := r.fleet.leader()
+		leader.Signal(syscall.SIGSTOP)
+		r.awaitHeir(others)
+		r.pause(longer + r.between(0, time.Second))
+		leader.Signal(syscall.SIGCONT)
+	}
 }
 
-// stopAnOwner lets it sleep until its partitions have other owners, and a while longer.
-func stopAnOwner(r *run) {
-	leader, others := r.fleet.leader()
-	asleep := r.random.Intn(len(others))
-	others[asleep].Signal(syscall.SIGSTOP)
-	r.fleet.awaitOwners(leader, others[1-asleep])
-	r.pause(r.between(0, time.Second))
-	others[asleep].Signal(syscall.SIGCONT)
+// stopAnOwner lets it sleep until its partitions have other owners, and so much and a moment longer.
+func stopAnOwner(longer time.Duration) func(*run) {
+	return func(r *run) {
+		leader, others := r.fleet.leader()
+		asleep := r.random.Intn(len(others))
+		others[asleep].Signal(syscall.SIGSTOP)
+		r.fleet.awaitOwners(leader, others[1-asleep])
+		r.pause(longer + r.between(0, time.Second))
+		others[asleep].Signal(syscall.SIGCONT)
+	}
 }
 
 func (r *run) awaitHeir(of []*member) {

@@ -2,6 +2,7 @@ package robustness
 
 import (
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/tests/v3/robustness/traffic"
 
@@ -12,9 +13,19 @@ func TestServersOfAFleetDieSleepAndAreReplaced(t *testing.T) {
 	play(t, scenario{
 		traffic: traffic.Kubernetes,
 		fleetOn: harness.StartTikv(t),
-		strike: inTurn(killTheLeader, killAnOwner, killTheLeaderAndAnOwner, stopTheLeader, stopAnOwner,
+		strike: inTurn(killTheLeader, killAnOwner, killTheLeaderAndAnOwner, stopTheLeader(0), stopAnOwner(0),
 			restartAll),
 		strikesMin: 6,
+	})
+}
+
+// They wake up with all their time limits over, in a store that has gone on for thousands of revisions.
+func TestServersOfAFleetSleepForHalfAMinute(t *testing.T) {
+	play(t, scenario{
+		traffic:    traffic.Kubernetes,
+		fleetOn:    harness.StartTikv(t),
+		strike:     inTurn(stopTheLeader(30*time.Second), stopAnOwner(30*time.Second)),
+		strikesMin: 2,
 	})
 }
 
@@ -32,7 +43,7 @@ func TestAFleetWhoseEngineFailsWhilePartitionsAreSplitAndMoved(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.EtcdPutDeleteLease,
 		fleetOn:    harness.StartTikv(t),
-		strike:     inTurn(failTheEngine, moveRegions, splitAndMove, failTheEngine, stopTheLeader),
+		strike:     inTurn(failTheEngine, moveRegions, splitAndMove, failTheEngine, stopTheLeader(0)),
 		strikesMin: 5,
 	})
 }
