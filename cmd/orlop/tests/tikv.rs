@@ -179,7 +179,7 @@ async fn it_waits_for_pd_alive_and_not_ready() {
     let mut server =
         Program::start(&[&url, FREE_PEER_PORT, "--engine=tikv", &format!("--pd-endpoints={pd}")]);
     let waiting = server.log_line("waiting for TiKV");
-    assert!(waiting.contains(&format!("no PD answers at {pd}")), "{waiting}");
+    assert!(waiting.contains(&format!("no PD is ready at {pd}")), "{waiting}");
     assert_eq!(http(&address, "/livez").0, 200);
     let (status, body) = http(&address, "/readyz");
     assert!(status == 503 && body.contains("TiKV's PD does not answer"), "{status} {body}");

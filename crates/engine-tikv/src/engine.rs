@@ -38,7 +38,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// No member of PD answers, or none knows who leads. It may come later.
-    #[error("no PD answers at {endpoints}: {reason}")]
+    #[error("no PD is ready at {endpoints}: {reason}")]
     Unreachable {
         /// Where they were looked for.
         endpoints: String,

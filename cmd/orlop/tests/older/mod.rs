@@ -20,13 +20,11 @@ use hyper::server::conn::http2 as server;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use proto::codec::PREFIX_BYTES;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::Code;
 
 pub use strip::Known;
-
-/// Before each message of gRPC: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
 
 type Body = StreamBody<Pin<Box<dyn stream::Stream<Item = Result<Frame<Bytes>, hyper::Error>> + Send>>>;
 

@@ -172,9 +172,8 @@ impl Drop for Program {
         let _ = self.child.wait();
         if std::thread::panicking() {
             let log = self.log.rest();
-            let of_its_own = log.lines().filter(|line| !line.contains("tikv_client"));
             println!("log of process {}:", self.child.id());
-            of_its_own.for_each(|line| println!("    {line}"));
+            log.lines().for_each(|line| println!("    {line}"));
         }
     }
 }
