@@ -694,6 +694,30 @@ async fn a_leader_that_alone_does_not_reach_a_store_of_tikv_gives_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_does_not_reach_a_store_which_the_leader_does_is_not_ready_until_it_does() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let region = cluster.region_of_keys();
+    let [leader] = members_with(&cluster, ["a"], &[PATIENT]).await;
+    put(&leader.connect().await, "key", "1").await.unwrap();
+    // It comes later, and so has to read the value in TiKV.
+    let mut other = Member::start_with(&cluster.second_entrance(), "b", &[PATIENT]);
+    other.ready().await;
+    cluster.admin(&format!("/cut?region={region}"));
+    let channel = other.connect().await;
+    let read = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+    let says_so =
+        |(code, why): (_, String)| code == 503 && why.contains("a part of TiKV which the server a does");
+    while !says_so(http(&other.address, "/readyz")) {
+        KvClient::new(channel.clone()).range(read.clone()).await.unwrap_err();
+    }
+    other.program.log_line("Until then it is not ready");
+    assert_eq!(http(&other.address, "/livez").0, 200);
+    cluster.admin(&format!("/transfer?region={region}"));
+    other.ready().await;
+    assert_eq!(get(&channel, "key").await.as_deref(), Some("1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
     let Some(cluster) = Cluster::with_faults() else { return };
     let region = cluster.region_of_keys();

@@ -186,6 +186,9 @@ async fn each_server_carries_out_its_share_with_one_commit_for_a_batch() {
     }
     let of_owners = after.1[1] + after.1[2] - before.1[1] - before.1[2];
     assert_eq!(after.2 - before.2, of_owners, "the leader is asked once for each batch of another owner");
+    let asks: u64 = count("orlop_owner_revision_asks_total").iter().sum();
+    println!("{asks} asks for {} batches", after.2);
+    assert!((2 * ROUNDS..=after.2).contains(&asks), "and for some of them together: {asks}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -126,6 +126,12 @@ impl Backend {
         }
     }
 
+    /// Whether this process reaches all of the engine that the leader does, as far as it has tried.
+    pub(crate) fn check_reach(&self) -> Result<(), String> {
+        let unreached = self.peers.as_ref().and_then(|peers| peers.engine_unreached.lock().clone());
+        unreached.map_or(Ok(()), |unreached| Err(unreached.to_string()))
+    }
+
     /// Whether the engine answers: it has to show what is durable now.
     pub(crate) async fn check_engine(&self) -> Result<(), ReadError> {
         let late = self.clock.now() + self.config.request_timeout;

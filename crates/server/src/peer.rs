@@ -107,6 +107,8 @@ pub(crate) struct Peers {
     /// Runs what takes them to others, until no call is under way any more.
     tasks: (Supervisor, Shutdown),
     pub(crate) departure: Arc<OnceLock<Departure>>,
+    /// While this process does not reach a part of the engine that the leader does.
+    pub(crate) engine_unreached: Mutex<Option<heartbeat::EngineUnreached>>,
 }
 
 impl Peers {
@@ -179,7 +181,8 @@ impl Peers {
         supervisor.spawn("follow", TaskKind::Essential, following.run(drained.clone()));
         if spreads {
             let (store, clock, own) = (store.clone(), clock.clone(), own.clone());
-            let owning = own::Owning { store, link, clock, cluster_id, own };
+            let owning =
+                own::Owning { store, link, clock, cluster_id, own, asks: metrics.revision_asks.clone() };
             supervisor.spawn("owning", TaskKind::Essential, forever(owning.run(shutdown.clone())));
         }
 
@@ -209,6 +212,7 @@ impl Peers {
             room: forward::Room::new(),
             tasks: (supervisor.clone(), drained),
             departure: Arc::default(),
+            engine_unreached: Mutex::default(),
             fleet,
         });
         let balance = balance::Balance {

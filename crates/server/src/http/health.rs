@@ -44,6 +44,7 @@ impl Check {
             Check::SerializableRead => read(backend).await,
             Check::LinearizableRead if backend.leader_id().is_none() => Err(no_leader(backend)),
             Check::LinearizableRead => {
+                backend.check_reach()?;
                 backend.check_commits()?;
                 backend.check_engine().await.map_err(|error| error.to_string())?;
                 backend.store.keys.confirm().await.map_err(|error| error.to_string())

@@ -30,6 +30,7 @@ pub(crate) struct FleetMetrics {
     pub(crate) heartbeats_failed: Counter,
     /// Batches for which owners were given revisions, or were told why not.
     pub(crate) revision_requests: Counter,
+    pub(crate) revision_asks: Counter,
     /// Calls that the leader has answered for a client of this server.
     pub(crate) forwarded: Counter,
     /// Calls that were not carried out, for certain.
@@ -64,6 +65,7 @@ impl FleetMetrics {
             log_reads: Counter::default(),
             heartbeats_failed: Counter::default(),
             revision_requests: Counter::default(),
+            revision_asks: Counter::default(),
             forwarded: of_outcome("answered"),
             not_forwarded: of_outcome("not_sent"),
             forwarded_perhaps: of_outcome("undetermined"),
@@ -132,6 +134,11 @@ impl FleetMetrics {
                 "orlop_leader_revision_requests",
                 "Times that other owners of partitions asked this server, which leads, for the revisions of a batch",
                 &metrics.revision_requests,
+            ),
+            (
+                "orlop_owner_revision_asks",
+                "Times that this server asked the leader for revisions, each for all batches that waited: at most 2,000 a second",
+                &metrics.revision_asks,
             ),
             (
                 "orlop_heartbeats_failed",

@@ -19,6 +19,7 @@ use super::convert::{alarm_from_wire, member_to_wire};
 use super::protocol::{self, Spoken};
 use super::{Connection, Departure, Peers, remote};
 use complaining::Complaining;
+pub(crate) use probing::EngineUnreached;
 use probing::Probing;
 
 /// How often a member speaks in a lease: one message may be late or lost.
@@ -54,16 +55,8 @@ pub(crate) enum Left {
         urls: String,
     },
     /// It does not reach a part of the engine that another one does.
-    #[error(
-        "this server does not reach a part of TiKV which the server {other} does: look at the network between this machine and \
-         TiKV's stores. Until then another server should lead ({error})"
-    )]
-    EngineUnreached {
-        /// Who gets there.
-        other: String,
-        /// What the engine says.
-        error: String,
-    },
+    #[error("{0}. Until then another server should lead")]
+    EngineUnreached(EngineUnreached),
 }
 
 pub(crate) struct Heartbeat {
@@ -234,7 +227,7 @@ impl Heartbeat {
     fn leave(&self, left: &Left) {
         let departure = match left {
             Left::Refused(reason) => Departure::Refused(reason.clone()),
-            Left::CutOff | Left::Unreached { .. } | Left::EngineUnreached { .. } => {
+            Left::CutOff | Left::Unreached { .. } | Left::EngineUnreached(_) => {
                 Departure::CutOff { others: self.peers.members.lock().others_heard(self.clock.now()) }
             }
         };

@@ -1,6 +1,7 @@
 //! Owning partitions for a leader elsewhere.
 
 mod messages;
+mod pace;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use base::{Clock, Shutdown};
 use fleet::Member;
 use futures_util::stream::{self, Stream, StreamExt};
 use partition::{FromOwner, Store};
+use prometheus_client::metrics::counter::Counter;
 use proto::peer::{Hello, OwnRequest, OwnResponse};
 use tokio::sync::mpsc;
 use tonic::Streaming;
@@ -31,6 +33,8 @@ pub(crate) struct Owning {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cluster_id: u64,
     pub(crate) own: Member,
+    /// How often the leader was asked for revisions.
+    pub(crate) asks: Counter,
 }
 
 impl Owning {
@@ -100,7 +104,7 @@ impl Owning {
         from_here: mpsc::UnboundedReceiver<FromOwner>,
     ) -> Result<Streaming<OwnResponse>, String> {
         let mut client = remote::client(connection);
-        let beginning = client.own(requests(self.hello(), from_here));
+        let beginning = client.own(self.requests(from_here));
         tokio::select! {
             biased;
             begun = beginning => match begun {
@@ -113,19 +117,19 @@ impl Owning {
         }
     }
 
+    /// What is said on the stream; it ends when nobody can say anything more.
+    fn requests(
+        &self,
+        from_here: mpsc::UnboundedReceiver<FromOwner>,
+    ) -> impl Stream<Item = OwnRequest> + Send + use<> {
+        let said = pace::paced(from_here, self.clock.clone(), self.asks.clone());
+        stream::iter([self.hello()]).chain(said.map(from_owner_to_wire))
+    }
+
     fn hello(&self) -> OwnRequest {
         let hello = Hello { cluster_id: self.cluster_id, member: Some(member_to_wire(self.own.clone())) };
         OwnRequest { hello: Some(hello), ..OwnRequest::default() }
     }
-}
-
-/// What is said on the stream; it ends when nobody can say anything more.
-fn requests(
-    hello: OwnRequest,
-    mut from_here: mpsc::UnboundedReceiver<FromOwner>,
-) -> impl Stream<Item = OwnRequest> + Send + 'static {
-    let said = stream::poll_fn(move |context| from_here.poll_recv(context));
-    stream::iter([hello]).chain(said.map(from_owner_to_wire))
 }
 
 fn read(message: OwnResponse, leader: &str) -> Option<partition::ToOwner> {

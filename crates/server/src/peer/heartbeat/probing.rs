@@ -1,7 +1,10 @@
-//! What becomes of a leader that does not reach a part of the engine. While its own log is elsewhere it keeps its lease, and what it
-//! cannot commit holds up every read and watch. It gives the lead up if another member gets there; where nobody does, another
-//! leader would be no better, and might not even come to load the store.
+//! What becomes of a server that does not reach a part of the engine which another one does.
+//!
+//! A leader gives the lead up: while its own log is elsewhere it would keep its lease, and what it cannot commit holds up every read
+//! and watch. Any other server is not ready, so that clients go where all can be read. Where nobody gets there nothing changes:
+//! another leader would be no better, and might not even come to load the store.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,14 +14,28 @@ use engine::{Engine, ReadError};
 use fleet::Member;
 use futures_util::stream::{self, StreamExt};
 use proto::peer::ProbeRequest;
-use tracing::warn;
+use thiserror::Error;
+use tracing::{info, warn};
 
-use super::{Left, Peers, remote};
+use super::{Connection, Left, Peers, remote};
 
 /// How many members are asked at a time.
 const PROBES_MAX: usize = 8;
-/// How long one may take to answer; and how often a leader looks whether there is something to ask.
+/// How long one may take to answer; and how often a server looks whether there is something to ask.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// This process does not reach a part of the engine that another one does.
+#[derive(Clone, Debug, Error)]
+#[error(
+    "this server does not reach a part of TiKV which the server {other} does ({error}): look at the network between this machine \
+     and TiKV's stores"
+)]
+pub(crate) struct EngineUnreached {
+    /// Who gets there.
+    other: String,
+    /// What the engine says.
+    error: String,
+}
 
 pub(super) struct Probing {
     pub(super) peers: Arc<Peers>,
@@ -32,42 +49,67 @@ impl Probing {
         loop {
             self.pause().await;
             let keys = self.engine.take_unreached();
-            if !keys.is_empty()
-                && self.peers.standing.leads_here()
-                && let Some(left) = self.compare(&keys).await
+            // The same ones until they are reached: who is not ready gets no requests that would tell.
+            while !keys.is_empty()
+                && let Some(unreached) = self.compare(&keys).await
             {
-                return left;
+                if self.peers.standing.leads_here() {
+                    return Left::EngineUnreached(unreached);
+                }
+                if self.peers.engine_unreached.lock().replace(unreached.clone()).is_none() {
+                    warn!("{unreached}. Until then it is not ready");
+                }
+                self.pause().await;
+            }
+            if self.peers.engine_unreached.lock().take().is_some() {
+                info!("the leader reaches no more of TiKV than this server does");
             }
         }
     }
 
     /// Another member has to read the keys before and after this process has tried in vain: else they may have been away for all.
-    async fn compare(&self, keys: &[Bytes]) -> Option<Left> {
-        let Some(other) = self.one_that_reads(keys).await else {
+    async fn compare(&self, keys: &[Bytes]) -> Option<EngineUnreached> {
+        self.one_that_reads(keys).await?;
+        let Err(ReadError::Unavailable(error)) = self.engine.get_many(keys).await else { return None };
+        Some(EngineUnreached { other: self.one_that_reads(keys).await?, error })
+    }
+
+    /// The name of a member that reads the keys. The leader asks all others, and these ask the leader.
+    async fn one_that_reads(&self, keys: &[Bytes]) -> Option<String> {
+        if !self.peers.standing.leads_here() {
+            return self.name_if_it_reads(ready(self.peers.standing.link.connection()?), keys).await;
+        }
+        let mut others = self.peers.live(self.clock.now());
+        others.retain(|member| member.incarnation != self.peers.own.incarnation);
+        let ask = |other: Member| async move {
+            let link = self.peers.owners.connect(&other);
+            self.name_if_it_reads(link.connected(), keys).await
+        };
+        let found = stream::iter(others).map(ask).buffer_unordered(PROBES_MAX).filter_map(ready).next().await;
+        if found.is_none() {
             warn!(
                 "something was tried in vain, and no other server reaches that part of TiKV either: look at TiKV"
             );
-            return None;
-        };
-        let Err(ReadError::Unavailable(error)) = self.engine.get_many(keys).await else { return None };
-        self.reads(&other, keys).await.then_some(Left::EngineUnreached { other: other.name, error })
+        }
+        found
     }
 
-    async fn one_that_reads(&self, keys: &[Bytes]) -> Option<Member> {
-        let mut others = self.peers.live(self.clock.now());
-        others.retain(|member| member.incarnation != self.peers.own.incarnation);
-        let ask = |other: Member| async move { self.reads(&other, keys).await.then_some(other) };
-        stream::iter(others).map(ask).buffer_unordered(PROBES_MAX).filter_map(std::future::ready).next().await
-    }
-
-    /// Whether a member reads the keys in time.
-    async fn reads(&self, member: &Member, keys: &[Bytes]) -> bool {
-        let link = self.peers.owners.connect(member);
+    /// Who is at the other end of a connection, if that one reads the keys in time.
+    async fn name_if_it_reads(
+        &self,
+        connected: impl Future<Output = Connection>,
+        keys: &[Bytes],
+    ) -> Option<String> {
         let request = ProbeRequest { cluster_id: self.peers.cluster_id, keys: keys.to_vec() };
+        let probe = async {
+            let connection = connected.await;
+            let name = connection.peer.name.clone();
+            remote::client(connection).probe(request).await.is_ok().then_some(name)
+        };
         tokio::select! {
             biased;
-            read = async { remote::client(link.connected().await).probe(request).await } => read.is_ok(),
-            () = self.pause() => false,
+            name = probe => name,
+            () = self.pause() => None,
         }
     }
 
