@@ -110,6 +110,13 @@ impl Items {
 pub(crate) struct Gather(Items);
 
 impl Gather {
+    /// In the memory of a list that is not needed any more.
+    pub(crate) fn reusing(mut items: Items) -> Gather {
+        items.bytes.clear();
+        items.packed.clear();
+        Gather(items)
+    }
+
     /// Adds the records of a frame.
     pub(crate) fn add(&mut self, frame: &Frame<'_>) -> Result<(), WalkError> {
         if !matches!(frame.header.kind, FrameKind::Batch | FrameKind::Relocation) {

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::config::SEGMENT_BYTES_MIN;
 use crate::format::segment_name;
-use crate::hint::{self, Gather, Summary};
+use crate::hint::{self, Gather, Items, Summary};
 use crate::log::{SPARE_DIVISOR_MAX, allocate_spare};
 use crate::queue::Request;
 use crate::shared::Shared;
@@ -29,11 +29,13 @@ pub(crate) struct Upkeep {
     shared: Arc<Shared>,
     /// Damage that was found and not yet told to anybody who asked for space: it may be found in the background.
     untold: RefCell<Option<String>>,
+    /// The memory of the last hint, while others wait: the system would clear as much for each of them.
+    last_hint: RefCell<Items>,
 }
 
 impl Upkeep {
     pub(crate) fn new(shared: Arc<Shared>) -> Upkeep {
-        Upkeep { shared, untold: RefCell::default() }
+        Upkeep { shared, untold: RefCell::default(), last_hint: RefCell::default() }
     }
 
     /// Works until the engine is closed.
@@ -69,6 +71,7 @@ impl Upkeep {
 
     /// Writes the hint of a segment that was completed.
     fn hint(&self, segment: u32) {
+        let memory = self.last_hint.take();
         // One that was rewritten meanwhile has no hint any more: nobody would remove this one. Of damage was told.
         let is_whole = |segment: &Segment| segment.retired.is_none() && segment.may_be_rewritten();
         let file = |segment: &Segment| is_whole(segment).then(|| segment.file.clone());
@@ -76,12 +79,17 @@ impl Upkeep {
         let work = || {
             let header = read_header(file.as_ref())?;
             let mut walker = Walker::new(file.as_ref(), header).map_err(WalkError::Io)?;
-            let mut gather = Gather::default();
+            let mut gather = Gather::reusing(memory);
             while let Some(frame) = walker.next()? {
                 gather.add(&frame)?;
             }
             let summary = Summary { header, end: walker.at, last_seq: walker.seq - 1 };
-            hint::write(self.shared.fs.as_ref(), &summary, &gather.finish()).map_err(WalkError::Io)
+            let items = gather.finish();
+            hint::write(self.shared.fs.as_ref(), &summary, &items).map_err(WalkError::Io)?;
+            if self.shared.signals.has_hints() {
+                self.last_hint.replace(items);
+            }
+            Ok(())
         };
         if let Err(error) = work() {
             self.report(

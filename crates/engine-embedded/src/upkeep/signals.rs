@@ -76,6 +76,11 @@ impl Signals {
         self.set(|wanted| wanted.hints.push_back(segment));
     }
 
+    /// Whether a segment waits for its hint.
+    pub(crate) fn has_hints(&self) -> bool {
+        !self.wanted.lock().hints.is_empty()
+    }
+
     pub(crate) fn prepare_spare(&self) {
         self.set(|wanted| wanted.spare = true);
     }
