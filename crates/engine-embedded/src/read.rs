@@ -58,7 +58,7 @@ impl Files {
         mut put: impl FnMut(usize, Bytes),
     ) -> Result<usize, ReadError> {
         // One allocation for all that may share it.
-        let is_common = |run: &Run<'_>| memory == Memory::Shared && run.is_dense();
+        let is_common = |run: &Run<'_>| run.may_share(memory);
         let mut common = BytesMut::zeroed(runs(wanted).filter(is_common).map(|run| run.len).sum());
         let mut done = 0;
         for run in runs(wanted) {
@@ -128,9 +128,9 @@ fn runs(mut rest: &[Wanted]) -> impl Iterator<Item = Run<'_>> {
 }
 
 impl Run<'_> {
-    /// Whether no more of it lies between the records than in them.
-    fn is_dense(&self) -> bool {
-        self.wanted.iter().map(len).sum::<u64>() >= self.len as u64 / 2
+    /// Whether its values may be parts of what was read: where that is allowed, and no more lies between the records than in them.
+    fn may_share(&self, memory: Memory) -> bool {
+        memory == Memory::Shared && self.wanted.iter().map(len).sum::<u64>() >= self.len as u64 / 2
     }
 
     /// Hands the values in what was read to `put`.
@@ -141,7 +141,7 @@ impl Run<'_> {
         memory: Memory,
         put: &mut impl FnMut(usize, Bytes),
     ) -> Result<(), ReadError> {
-        let shares = self.wanted.len() == 1 || (memory == Memory::Shared && self.is_dense());
+        let shares = self.wanted.len() == 1 || self.may_share(memory);
         for wanted in self.wanted {
             let offset = wanted.entry.offset;
             let value =
