@@ -43,6 +43,7 @@ mod upkeep;
 mod verify;
 mod walk;
 mod writer;
+mod zeros;
 
 pub use config::{Config, Observer};
 pub use engine::EmbeddedEngine;

@@ -2,6 +2,7 @@
 //! new segment begins. Owned by the writer thread alone.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use crate::format::{
 use crate::fs::{File, Fs, is_no_space};
 use crate::queue::GROUP_BYTES_MAX;
 use crate::reserve::RESERVE_NAME;
+use crate::zeros::{self, Zeros};
 
 /// How the name of the next segment begins until it gets its own.
 pub(crate) const SPARE_PREFIX: &str = "spare-";
@@ -69,6 +71,7 @@ pub(crate) struct Log {
     /// The number of the next frame, and of the first that is not durable.
     next_seq: u64,
     settled_seq: u64,
+    zeros: Zeros,
     /// The bug is planted: nothing is fsynced.
     fsyncs_nothing: bool,
 }
@@ -93,6 +96,7 @@ impl Log {
             buffer: Vec::new(),
             next_seq,
             settled_seq: next_seq,
+            zeros: Zeros::new(),
             fsyncs_nothing: is_planted(PlantedBug::AckBeforeFsync),
         }
     }
@@ -154,7 +158,19 @@ impl Log {
 
     /// Makes everything staged durable. Answers how long the fsync took.
     pub(crate) fn flush(&mut self) -> Result<Duration, Failure> {
-        self.write()?;
+        self.write(Range::default())?;
+        self.sync()
+    }
+
+    /// As [`Log::flush`], where more is to come in this segment. Not with its footer: a power cut may make anything of zeros that
+    /// were on their way, and whatever stands behind a footer is damage.
+    pub(crate) fn flush_and_go_on(&mut self) -> Result<Duration, Failure> {
+        let ahead = self.zeros.before_fsync(self.active.end + self.buffer.len() as u64, self.active.capacity);
+        self.write(ahead)?;
+        self.sync()
+    }
+
+    fn sync(&mut self) -> Result<Duration, Failure> {
         let begun = self.clock.now();
         if !self.fsyncs_nothing
             && let Err(error) = self.active.file.sync_data()
@@ -168,9 +184,11 @@ impl Log {
         Ok(self.clock.now().saturating_sub(begun))
     }
 
-    /// Writes everything staged, without making it durable.
-    fn write(&mut self) -> Result<(), Failure> {
-        let written = self.active.file.write_all_at(&self.buffer, self.active.end);
+    /// Writes everything staged, and zeros `ahead` of it, without making it durable.
+    fn write(&mut self, ahead: Range<u64>) -> Result<(), Failure> {
+        let file = self.active.file.as_ref();
+        let written =
+            file.write_all_at(&self.buffer, self.active.end).and_then(|()| zeros::write(file, ahead));
         if let Err(error) = written {
             let refusal = self.refusal("write to", &error);
             self.roll_back(&error)?;
@@ -207,7 +225,7 @@ impl Log {
             return Ok(());
         }
         self.stage(FrameKind::Mark, |_, _, _| ());
-        self.write()?;
+        self.write(Range::default())?;
         self.settled_seq = self.next_seq;
         self.active.marked = true;
         Ok(())
@@ -260,6 +278,7 @@ impl Log {
             segments,
         )?;
         self.active = active;
+        self.zeros = Zeros::new();
         self.next_seq += 1;
         self.settled_seq = self.next_seq;
         Ok(())
@@ -361,18 +380,45 @@ mod tests {
     use crate::fs::sim::SimFs;
     use crate::recover::recover;
 
-    #[test]
-    fn the_memory_of_a_batch_that_was_far_larger_than_others_is_given_back() {
-        let fs = SimFs::default();
+    fn log_on(fs: &SimFs) -> Log {
         let config = Config { segment_bytes: 16 << 10, reserve_bytes: 0, ..Config::new("data") };
-        let recovered = recover(&fs, &config).unwrap();
+        let recovered = recover(fs, &config).unwrap();
         let parts = LogParts {
             fs: Arc::new(fs.clone()),
             clock: config.clock,
             random: config.random,
             segment_bytes: config.segment_bytes,
         };
-        let mut log = Log::new(parts, recovered.active, recovered.next_seq);
+        Log::new(parts, recovered.active, recovered.next_seq)
+    }
+
+    #[test]
+    fn zeros_go_ahead_of_the_first_commit_and_not_of_the_next_nor_of_a_footer() {
+        type Flush = fn(&mut Log) -> Result<Duration, Failure>;
+        // Writes and fsyncs, as the disk counts them until its power is cut.
+        let operations = |flushes: &[Flush]| {
+            let fs = SimFs::default();
+            let mut log = log_on(&fs);
+            let mut left = 100;
+            fs.faults(|faults| faults.power = Some(left));
+            for flush in flushes {
+                log.stage(FrameKind::Mark, |_, _, _| ());
+                assert!(flush(&mut log).is_ok());
+            }
+            assert_eq!(fs.content(&segment_name(1)).len() as u64, log.active.capacity);
+            fs.faults(|faults| left = faults.power.unwrap());
+            100 - left
+        };
+        let pages = 4;
+        assert_eq!(operations(&[Log::flush_and_go_on]), 2 + pages);
+        assert_eq!(operations(&[Log::flush_and_go_on, Log::flush_and_go_on]), 4 + pages);
+        assert_eq!(operations(&[Log::flush]), 2);
+    }
+
+    #[test]
+    fn the_memory_of_a_batch_that_was_far_larger_than_others_is_given_back() {
+        let fs = SimFs::default();
+        let mut log = log_on(&fs);
         for fails in [false, true] {
             fs.faults(|faults| faults.write = fails.then_some((0, io::ErrorKind::Other)));
             log.buffer.reserve(3 * GROUP_BYTES_MAX);

@@ -166,7 +166,8 @@ impl Writer {
         let bytes = self.log.staged() as u64;
         let mut flushed = Ok(());
         if bytes > 0 {
-            flushed = self.log.flush().map(|took| self.count_fsync(bytes, took));
+            let took = if footer { self.log.flush() } else { self.log.flush_and_go_on() };
+            flushed = took.map(|took| self.count_fsync(bytes, took));
         }
         match flushed {
             Ok(()) => {

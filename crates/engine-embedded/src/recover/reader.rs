@@ -19,6 +19,7 @@ use crate::index::Index;
 use crate::log::Active;
 use crate::state::Segment;
 use crate::walk::{Tail, WalkError, Walker, judge_tail, read_header};
+use crate::zeros;
 
 /// A segment that was read.
 pub(super) struct Scanned {
@@ -306,14 +307,5 @@ fn write_again(file: &dyn File, start: u64, end: u64) -> io::Result<()> {
 
 /// Overwrites a torn write with zeros, which keeps the space that the file has; cuts the file if that fails.
 fn clear(file: &dyn File, start: u64, end: u64) -> io::Result<()> {
-    static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-    let mut offset = start;
-    while offset < end {
-        let len = (end - offset).min(ZEROS.len() as u64);
-        if file.write_all_at(&ZEROS[..len as usize], offset).is_err() {
-            return file.set_len(start);
-        }
-        offset += len;
-    }
-    Ok(())
+    zeros::write(file, start..end).or_else(|_| file.set_len(start))
 }
