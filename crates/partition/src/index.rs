@@ -18,7 +18,8 @@ mod heads;
 mod tags;
 
 use std::cmp::Ordering;
-use std::ops::ControlFlow;
+use std::hint::black_box;
+use std::ops::{BitXor, ControlFlow};
 
 use model::{Change, ChangeKind, Key, KeyMeta, KeyRange, Revision};
 
@@ -110,7 +111,7 @@ impl Index {
             return;
         }
         for block in self.blocks_from(range.start()) {
-            for entry in block.entries_from(range.start()) {
+            for entry in fetched_ahead(block.entries_from(range.start())) {
                 if range.compare_to_end(&entry.key) != Ordering::Less {
                     return;
                 }
@@ -224,6 +225,21 @@ impl Index {
     fn blocks_from(&self, key: &[u8]) -> impl Iterator<Item = &Block> {
         self.blocks.get(self.block_of(key)..).unwrap_or_default().iter()
     }
+}
+
+/// The same entries, whose keys the processor fetches some at a time. Each key lies by itself, as a rule in no cache, and who looks
+/// at one after the other waits for each.
+fn fetched_ahead<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) -> impl Iterator<Item = &'a Entry> {
+    const KEYS: usize = 16;
+    let mut ahead = entries.clone();
+    entries.enumerate().map(move |(number, entry)| {
+        if number % KEYS == 0 {
+            let ends =
+                ahead.by_ref().take(KEYS).filter_map(|entry| Some(entry.key.first()? ^ entry.key.last()?));
+            black_box(ends.fold(0, BitXor::bitxor));
+        }
+        entry
+    })
 }
 
 /// An index that is being built.

@@ -61,7 +61,7 @@ impl Block {
         self.entries.key(0)
     }
 
-    pub(super) fn entries_from(&self, key: &[u8]) -> impl Iterator<Item = &Entry> {
+    pub(super) fn entries_from(&self, key: &[u8]) -> impl Iterator<Item = &Entry> + Clone {
         let (Ok(at) | Err(at)) = self.heads.find(key, &self.entries);
         self.entries.ascending(at)
     }

@@ -27,7 +27,7 @@ impl Entries {
     }
 
     /// Those from this place in the order on.
-    pub(super) fn ascending(&self, from: usize) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub(super) fn ascending(&self, from: usize) -> impl DoubleEndedIterator<Item = &Entry> + Clone {
         let order = self.order.get(from..).unwrap_or_default();
         order.iter().filter_map(|cell| self.all.get(usize::from(*cell)))
     }
