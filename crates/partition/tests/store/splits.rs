@@ -1,12 +1,15 @@
 //! Splitting a partition while the store is used: nothing is lost, told twice, or carried out in the wrong place.
 
+use std::pin::pin;
+
 use engine::fault::{CommitFault, ReadFault};
+use futures_util::FutureExt;
 use layout::log::{Body, Epoch, PartitionId};
 use layout::map::{BadSplits, PartitionMap};
 use model::{KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{SplitFailure, Through};
 
-use crate::common::{Machine, delete_op, forgetful, key, put, put_op, retentive};
+use crate::common::{Machine, delete_op, forgetful, key, put, put_op, retentive, settle};
 
 const LEASE: LeaseId = LeaseId(9);
 const LOWER: PartitionId = PartitionId(1);
@@ -97,7 +100,7 @@ async fn what_waited_for_the_partition_is_carried_out_where_it_belongs_now() {
             machine.txn(both.clone()),
             keys.split(key("m")),
             async {
-                crate::common::settle().await;
+                settle().await;
                 hold.release();
             },
         )
@@ -201,6 +204,26 @@ async fn a_lease_finds_its_keys_on_both_sides_of_a_split() {
     assert_eq!((step.deleted, step.left), (2, 1));
     let step = machine.store.keys.delete_attached(LEASE, 1).await.unwrap();
     assert_eq!((step.deleted, step.left), (1, 0));
+}
+
+/// R16: with the system partition's log the leader would lose its lease.
+#[tokio::test]
+async fn a_split_that_waits_for_its_partition_does_not_hold_the_system_partition() {
+    let machine = Machine::start(retentive()).await;
+    let stuck = machine.engine.hold_next_commit();
+    tokio::join!(machine.put("z", "1"), async {
+        stuck.reached().await;
+        let mut split = pin!(machine.store.keys.split(key("m")));
+        assert!(split.as_mut().now_or_never().is_none());
+        settle().await;
+        let mut grant = pin!(machine.store.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()));
+        assert!(grant.as_mut().now_or_never().is_none());
+        settle().await;
+        assert!(matches!(grant.now_or_never(), Some(Ok(_))), "partition 0 has written a slot");
+        assert!(split.as_mut().now_or_never().is_none(), "while the split waits");
+        stuck.release();
+        assert_eq!(split.await, Ok(UPPER));
+    });
 }
 
 #[tokio::test]
