@@ -712,7 +712,14 @@ async fn a_server_that_does_not_reach_a_store_which_the_leader_does_is_not_ready
     }
     other.program.log_line("Until then it is not ready");
     assert_eq!(http(&other.address, "/livez").0, 200);
+    // From now on the leader answers no probe in time. Two reads in vain take longer than a comparison.
+    cluster.admin(&format!("/stop?region={region}"));
+    for _ in 0..2 {
+        KvClient::new(channel.clone()).range(read.clone()).await.unwrap_err();
+    }
+    assert!(says_so(http(&other.address, "/readyz")), "nothing has become better here");
     cluster.admin(&format!("/transfer?region={region}"));
+    other.program.log_line("reaches that part of TiKV again");
     other.ready().await;
     assert_eq!(get(&channel, "key").await.as_deref(), Some("1"));
 }

@@ -49,28 +49,40 @@ impl Probing {
         loop {
             self.pause().await;
             let keys = self.engine.take_unreached();
-            // The same ones until they are reached: who is not ready gets no requests that would tell.
-            while !keys.is_empty()
-                && let Some(unreached) = self.compare(&keys).await
-            {
-                if self.peers.standing.leads_here() {
-                    return Left::EngineUnreached(unreached);
-                }
-                if self.peers.engine_unreached.lock().replace(unreached.clone()).is_none() {
-                    warn!("{unreached}. Until then it is not ready");
-                }
-                self.pause().await;
+            if keys.is_empty() {
+                continue;
             }
-            if self.peers.engine_unreached.lock().take().is_some() {
-                info!("the leader reaches no more of TiKV than this server does");
+            let Some(unreached) = self.compare(&keys).await else { continue };
+            if self.peers.standing.leads_here() {
+                return Left::EngineUnreached(unreached);
             }
+            *self.peers.engine_unreached.lock() = Some(unreached.clone());
+            warn!("{unreached}. Until then it is not ready");
+            self.until_reached(&keys).await;
+            *self.peers.engine_unreached.lock() = None;
         }
+    }
+
+    /// Tries the same keys until they are read here: who is not ready gets no requests that would tell, and that the leader fails
+    /// to answer says nothing of this process. Or until it leads itself, and is compared with the others anew.
+    async fn until_reached(&self, keys: &[Bytes]) {
+        while !self.peers.standing.leads_here() {
+            if self.why_unreached(keys).await.is_none() {
+                return info!("this server reaches that part of TiKV again");
+            }
+            self.pause().await;
+        }
+    }
+
+    async fn why_unreached(&self, keys: &[Bytes]) -> Option<String> {
+        let Err(ReadError::Unavailable(error)) = self.engine.get_many(keys).await else { return None };
+        Some(error)
     }
 
     /// Another member has to read the keys before and after this process has tried in vain: else they may have been away for all.
     async fn compare(&self, keys: &[Bytes]) -> Option<EngineUnreached> {
         self.one_that_reads(keys).await?;
-        let Err(ReadError::Unavailable(error)) = self.engine.get_many(keys).await else { return None };
+        let error = self.why_unreached(keys).await?;
         Some(EngineUnreached { other: self.one_that_reads(keys).await?, error })
     }
 
