@@ -552,6 +552,33 @@ async fn restart_in_turn(mut members: [Member; 3]) {
     }
 }
 
+/// There is no space for a takeover.
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_full_tikv_no_partition_is_fetched_from_its_owner() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let mut members = spread_for_long(&cluster).await;
+    cluster.admin("/inject?method=KvPrewrite&kind=diskfull&count=1000000");
+    members[0].program.log_line("TiKV is full");
+    let channel = members[0].connect().await;
+    let all = DeleteRangeRequest { key: "/".into(), range_end: "0".into(), prev_kv: false };
+    let refused = KvClient::new(channel.clone()).delete_range(all.clone()).await.unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
+    let endpoints = format!("--endpoints=http://{}", members[0].address);
+    assert!(failed(&output(&["partition", "move", "1", "b", &endpoints], &[])).contains("TiKV is full"));
+    for key in KEYS {
+        let split = failed(&output(&["partition", "split", &format!("{key}x"), &endpoints], &[]));
+        assert!(split.contains("TiKV is full"), "{split}");
+        // A transaction is its owner's, even one that does nothing.
+        let nothing = DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() };
+        KvClient::new(channel.clone()).delete_range(nothing).await.unwrap();
+    }
+    assert_eq!(members.each_ref().map(owned), [2, 2, 2]);
+    cluster.admin("/clear");
+    while KvClient::new(channel.clone()).delete_range(all.clone()).await.is_err() {
+        pause().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_told_to_owns_everything() {
     let cluster = Cluster::start();

@@ -209,7 +209,9 @@ impl Assignments {
             return stays || owner.is_none();
         }
         let Some(owner) = owner else { return true };
-        let Some(member) = self.inner.members.lock().get(&owner.0).cloned() else { return false };
+        // Until the tenure is among those of the line: one that ends meanwhile has to end it too.
+        let members = self.inner.members.lock();
+        let Some(member) = members.get(&owner.0).cloned() else { return false };
         let Some(partition) = self.inner.shared.look_up(|map| map.id(place)) else { return false };
         let Some(epoch) = known.next_epoch(office.term) else { return false };
         let tenure = Tenure { partition, epoch };
@@ -218,9 +220,15 @@ impl Assignments {
         drop(known);
         let (to_tenure, heard) = mpsc::unbounded_channel();
         member.tenures.lock().insert(tenure, to_tenure);
+        drop(members);
         let assigned = Assigned { assignments: self.clone(), place, owner, tenure, member, heard, recalled };
         office.opening.world.supervisor.spawn("assignment", TaskKind::Essential, assigned.run());
         true
+    }
+
+    /// Whether the engine has no space for a takeover: a partition that is assigned now is nobody's until it has.
+    pub fn is_engine_full(&self) -> bool {
+        self.office().is_some_and(|office| office.leadership.is_engine_full())
     }
 
     /// Keeps the partition at `place` with whoever gets it next, for who spreads them: until that one loses it.
@@ -251,8 +259,8 @@ impl Assignments {
         self.inner.owners.borrow().get(place).copied().flatten()
     }
 
-    /// How often the partition at `place` was fetched back, because a transaction needed it together with others, or because its
-    /// owner was there and did not get done with it.
+    /// How often the partition at `place` was fetched back, because a transaction needed it together with others, because its
+    /// owner was there and did not get done with it, or because that could not be given revisions.
     pub fn fetched(&self, place: usize) -> u32 {
         self.place(place).map_or(0, |place| place.lock().fetched)
     }
@@ -321,24 +329,17 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
-    use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
     use engine::MemoryEngine;
-    use layout::KeySpace;
     use tokio::task::yield_now;
 
     use super::*;
-    use crate::open::{Settings, Store, World};
+    use crate::leadership::LeaderLease;
+    use crate::leadership::tests::Timed;
+    use crate::open::tests::leader_on;
 
     #[tokio::test]
     async fn what_its_owner_does_not_get_done_with_rests_with_the_leader() {
-        let world = World {
-            engine: Arc::new(MemoryEngine::new()),
-            // It stands still: nothing is taken back because it takes long.
-            clock: Arc::new(ManualClock::default()),
-            random: Arc::new(SeededRandom::new(1)),
-            supervisor: Supervisor::new(Shutdown::new()),
-        };
-        let leader = Store::open(world, Settings::new(KeySpace::new("").unwrap())).await.unwrap();
+        let leader = leader_on(Arc::new(MemoryEngine::new()), None).await;
         let (assignments, member) = (leader.assignments(), Incarnation(7));
         let (says, from_member) = mpsc::unbounded_channel();
         let (to_member, mut hears) = mpsc::unbounded_channel();
@@ -360,5 +361,26 @@ mod tests {
         };
         tokio::join!(assignments.serve(member, from_member, to_member), script);
         assert_eq!(is_back().await, (1, 2), "its line broke");
+    }
+
+    #[tokio::test]
+    async fn what_its_owner_gets_no_revisions_for_rests_with_the_leader_and_nobody_has_failed() {
+        let engine = Arc::new(Timed::at(100));
+        let leader = leader_on(engine.clone(), Some(LeaderLease { length: Duration::from_secs(3) })).await;
+        let (assignments, member) = (leader.assignments(), Incarnation(7));
+        let (says, from_member) = mpsc::unbounded_channel();
+        let (to_member, mut hears) = mpsc::unbounded_channel();
+        let script = async move {
+            while !assignments.assign(0, Some(member)) {
+                yield_now().await;
+            }
+            let Some(ToOwner::Assign(tenure, _)) = hears.recv().await else { panic!() };
+            says.send(FromOwner::Owns(tenure)).unwrap();
+            engine.set(200);
+            says.send(FromOwner::Take(tenure, 1, 1, Vec::new())).unwrap();
+            assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Err(_)))));
+        };
+        tokio::join!(assignments.serve(member, from_member, to_member), script);
+        assert_eq!((assignments.fetched(0), assignments.failures(member)), (1, 0));
     }
 }

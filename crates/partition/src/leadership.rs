@@ -154,6 +154,12 @@ impl Leadership {
         }
     }
 
+    /// Whether the engine had no space for the last heartbeat. It has none for a takeover then: a partition that changed hands would
+    /// be nobody's until there is.
+    pub(crate) fn is_engine_full(&self) -> bool {
+        self.leased.as_ref().is_some_and(|leased| leased.full_after.lock().is_some())
+    }
+
     /// Notes how long a record of the system partition took.
     pub(crate) fn note_record(&self, took: Duration) {
         if let Some(leased) = &self.leased {
@@ -186,4 +192,4 @@ impl Leadership {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -46,7 +46,7 @@ struct Open {
     taker: u64,
     /// Another process has the numbers.
     is_lent: bool,
-    /// What became of it: events, or none when it came to nothing.
+    /// Its events, once it has happened. What came to nothing is not here any more.
     settled: Option<Vec<Arc<Event>>>,
     /// What these events weigh, where they wait.
     bytes: usize,
@@ -166,17 +166,23 @@ impl Numbering {
     }
 
     fn settle(&self, state: &mut State, numbers: &Numbers, events: Vec<Arc<Event>>) {
-        if let Some(place) = state.open.iter().position(|open| open.taker == numbers.taker) {
-            let open = &mut state.open[place];
-            // The first one is shown at once.
-            if place > 0 {
-                open.bytes = events.iter().map(|event| event.weight()).sum();
-                state.unshown_bytes += open.bytes;
+        // From behind: where one is stuck, all that wait for it lie between it and those on their way.
+        match state.open.iter().rposition(|open| open.taker == numbers.taker) {
+            // It weighs nothing, so nothing would bound how many of its kind wait.
+            Some(place) if events.is_empty() => drop(state.open.remove(place)),
+            Some(place) => {
+                let open = &mut state.open[place];
+                // The first one is shown at once.
+                if place > 0 {
+                    open.bytes = events.iter().map(|event| event.weight()).sum();
+                    state.unshown_bytes += open.bytes;
+                }
+                if !open.is_lent {
+                    state.newest_done_here = state.newest_done_here.max(open.taker);
+                }
+                open.settled = Some(events);
             }
-            if !open.is_lent && !events.is_empty() {
-                state.newest_done_here = state.newest_done_here.max(open.taker);
-            }
-            open.settled = Some(events);
+            None => {}
         }
         self.advance(state);
         if state.unshown_bytes <= UNSHOWN_BYTES_MAX {
@@ -205,5 +211,24 @@ impl State {
     /// Whether this process itself has a batch on its way.
     fn has_own(&self) -> bool {
         self.open.iter().any(|open| !open.is_lent && open.settled.is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::MemoryEngine;
+
+    use super::*;
+    use crate::open::tests::leader_on;
+
+    #[tokio::test]
+    async fn what_came_to_nothing_does_not_pile_up_behind_a_batch_that_is_stuck() {
+        let store = leader_on(Arc::new(MemoryEngine::new()), None).await;
+        let numbering = &store.assignments().office().unwrap().numbering;
+        let _stuck = numbering.lend(1).await;
+        for _ in 0..100 {
+            numbering.came_to_nothing(numbering.take(1).await);
+        }
+        assert_eq!(numbering.numbers.lock().open.len(), 1);
     }
 }

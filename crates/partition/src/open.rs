@@ -418,4 +418,4 @@ fn check_format(identity: Identity) -> Result<Identity, OpenFailure> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -73,6 +73,11 @@ impl SharedLog {
         self.away.send_replace(away);
     }
 
+    /// See [`SharedLog::set_away`].
+    pub(crate) fn is_away(&self) -> bool {
+        *self.away.borrow()
+    }
+
     /// Changes when somebody wants to hold what another one holds.
     pub(crate) fn wanted(&self) -> watch::Receiver<WantedFor> {
         self.wanted.subscribe()

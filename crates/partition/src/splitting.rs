@@ -87,6 +87,10 @@ impl Splitting {
         // Only splits change the map, and only one runs.
         let place = self.shared.look_up(|map| map.place_of(key.as_slice()));
         let log = office.logs.at(place).ok_or_else(not_leading)?;
+        // Before the partition is fetched from its owner.
+        if office.leadership.is_engine_full() {
+            return Err(Broken::Split(SplitFailure::Unavailable("TiKV is full: give it space".to_owned())));
+        }
         let shutdown = office.opening.world.supervisor.shutdown().clone();
         let stopping = |_| Broken::Split(SplitFailure::Unavailable("the store is stopping".to_owned()));
         let mut parent = shutdown.or(log.hold(WantedFor::Split)).await.map_err(stopping)?;

@@ -196,6 +196,10 @@ impl Assigned {
         match message {
             FromOwner::Take(_, request, count, leases) => {
                 let granted = self.grant(office, open, count, leases).await;
+                if granted.is_err() {
+                    // The owner gives the partition up. While the lease has lapsed the next one would do so as well.
+                    self.note_fetched();
+                }
                 self.say(ToOwner::Granted(self.tenure, request, granted));
             }
             FromOwner::Settle(_, request, Settled { taker, slot, events }) => {
@@ -214,7 +218,10 @@ impl Assigned {
                     }
                     office.numbering.happened_elsewhere(numbers, events);
                 }
-                self.say(ToOwner::Settled(self.tenure, request));
+                // Nobody waits to hear of what came to nothing.
+                if request != 0 {
+                    self.say(ToOwner::Settled(self.tenure, request));
+                }
             }
             FromOwner::Detached(_, request, detached) => {
                 let place = self.assignments.place(self.place);

@@ -9,7 +9,17 @@ use model::Revision;
 use super::*;
 
 /// An engine whose clock the test sets; no time, and it cannot be read.
-struct Timed(MemoryEngine, AtomicU64);
+pub(crate) struct Timed(MemoryEngine, AtomicU64);
+
+impl Timed {
+    pub(crate) fn at(secs: u64) -> Timed {
+        Timed(MemoryEngine::new(), AtomicU64::new(secs))
+    }
+
+    pub(crate) fn set(&self, secs: u64) {
+        self.1.store(secs, Ordering::SeqCst);
+    }
+}
 
 #[async_trait]
 impl Engine for Timed {
@@ -46,7 +56,7 @@ impl Engine for Timed {
 }
 
 fn leased() -> (Arc<Timed>, Leadership) {
-    let engine = Arc::new(Timed(MemoryEngine::new(), AtomicU64::new(100)));
+    let engine = Arc::new(Timed::at(100));
     let leadership = Leadership::new(
         engine.clone(),
         KeySpace::default(),
@@ -68,10 +78,10 @@ async fn a_lease_runs_from_the_beginning_of_the_last_record() {
     let (engine, leadership) = leased();
     assert_eq!(leadership.confirm().await, Err(NotConfirmed::Lapsed), "nothing was written yet");
     let begun = leadership.begin_record().await.unwrap();
-    engine.1.store(102, Ordering::SeqCst);
+    engine.set(102);
     leadership.extend(begun).await;
     assert_eq!(leadership.confirm().await, Ok(()));
-    engine.1.store(103, Ordering::SeqCst);
+    engine.set(103);
     assert_eq!(
         leadership.confirm().await,
         Err(NotConfirmed::Lapsed),
@@ -83,10 +93,10 @@ async fn a_lease_runs_from_the_beginning_of_the_last_record() {
 async fn a_record_that_is_known_late_does_not_shorten_the_lease() {
     let (engine, leadership) = leased();
     let late = leadership.begin_record().await.unwrap();
-    engine.1.store(102, Ordering::SeqCst);
+    engine.set(102);
     leadership.extend(leadership.begin_record().await.unwrap()).await;
     leadership.extend(late).await;
-    engine.1.store(104, Ordering::SeqCst);
+    engine.set(104);
     assert_eq!(leadership.confirm().await, Ok(()));
 }
 
@@ -94,7 +104,7 @@ async fn a_record_that_is_known_late_does_not_shorten_the_lease() {
 async fn without_the_time_nothing_is_confirmed() {
     let (engine, leadership) = leased();
     leadership.extend(leadership.begin_record().await.unwrap()).await;
-    engine.1.store(0, Ordering::SeqCst);
+    engine.set(0);
     assert!(matches!(leadership.confirm().await, Err(NotConfirmed::Clock(_))));
 }
 

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::{SeededRandom, Shutdown, SystemClock};
+use base::{ManualClock, SeededRandom, Shutdown, SystemClock};
 use bytes::Bytes;
 use engine::{MemoryEngine, ReadError, Usage};
 
@@ -10,6 +10,17 @@ use super::*;
 
 /// Longer than anything here takes, which is a lease.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A store that leads, on a clock that stands still: nothing happens there because it takes long.
+pub(crate) async fn leader_on(engine: Arc<dyn Engine>, leader_lease: Option<LeaderLease>) -> Store {
+    let world = World {
+        engine,
+        clock: Arc::new(ManualClock::default()),
+        random: Arc::new(SeededRandom::new(1)),
+        supervisor: Supervisor::new(Shutdown::new()),
+    };
+    Store::open(world, Settings { leader_lease, ..Settings::new(KeySpace::default()) }).await.unwrap()
+}
 
 /// An engine where nobody leads the region that holds `unled`: what was begun there is never settled.
 struct PartlyLed {

@@ -13,6 +13,7 @@ use crate::commands::Commands;
 use crate::error::TxnFailure;
 use crate::route::{only_touched, touched};
 use crate::shared_log::{HeldLog, SharedLog, WantedFor};
+use crate::source::Source;
 
 /// See the module.
 pub(crate) enum Reach {
@@ -34,7 +35,7 @@ impl Sequencer {
     /// now, for which that is found. `None` when the only partition is away: its owner carries the commands out.
     ///
     /// Of several, those that are away are fetched. While a log is held its partition is not split.
-    pub(super) async fn hold_for(&self, commands: Vec<Command>) -> Option<(Vec<HeldLog>, Vec<Command>)> {
+    pub(super) async fn hold_for(&self, mut commands: Vec<Command>) -> Option<(Vec<HeldLog>, Vec<Command>)> {
         let logs = match &self.reach {
             Reach::All(logs) => logs,
             Reach::One(place, log) => match log.hold_unless_away().await {
@@ -45,6 +46,9 @@ impl Sequencer {
                 }
             },
         };
+        if matches!(&self.source, Source::Here { leadership, .. } if leadership.is_engine_full()) {
+            self.refuse_what_is_away(&mut commands, logs);
+        }
         loop {
             let places = self.shared.look_up(|map| touched_by(&commands, map));
             let mut held = Vec::with_capacity(places.len());
@@ -57,6 +61,18 @@ impl Sequencer {
                 return Some((held, commands));
             }
         }
+    }
+
+    /// Takes out the commands that need a partition which is away, and tells them that there is no space.
+    fn refuse_what_is_away(&self, commands: &mut Vec<Command>, logs: &ByPlace<SharedLog>) {
+        let map = self.shared.map();
+        let needs_one = |command: &mut Command| {
+            let places = touched_by(std::slice::from_ref(command), &map);
+            places.into_iter().filter_map(|place| logs.at(place)).any(|log| log.is_away())
+        };
+        let reason = "TiKV is full, and no partition can be fetched from its owner: give it space";
+        let refused = commands.extract_if(.., needs_one);
+        refused.for_each(|command| command.fail(TxnFailure::NoSpace(reason.to_owned())));
     }
 
     /// The commands that touch no partition but this one, which is held.

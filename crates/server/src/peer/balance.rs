@@ -141,7 +141,7 @@ impl Balance {
                     if self.table(&owners) != self.peers.owners.table() {
                         self.tell(&owners);
                     }
-                    if self.peers.has_owners() {
+                    if self.peers.has_owners() && !assignments.is_engine_full() {
                         self.look_who_is_reached(assignments, &mut reach);
                         let failures = |member| assignments.failures(member);
                         rests.note_failures(&assignments.members(), failures, self.clock.now());

@@ -70,6 +70,9 @@ impl PartitionsService {
             true => None,
             false => Some(self.member(server)?),
         };
+        if assignments.is_engine_full() {
+            return Err(Status::resource_exhausted("TiKV is full, and nothing is moved until it has space"));
+        }
         assignments.keep(place);
         let late = clock.now() + MOVE_TIME_MAX;
         loop {
