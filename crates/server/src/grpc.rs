@@ -28,7 +28,7 @@ use crate::peer::packed::ForMembers;
 use crate::peer::remote::MESSAGE_BYTES_MAX;
 use crate::peer::service::PeerService;
 use calls::{Calls, code_of};
-use direct::is_direct;
+pub(crate) use direct::is_direct;
 pub(crate) use pieces::{Offered, Pieces};
 pub(crate) use request_body::RequestBody;
 use response_body::Counted;

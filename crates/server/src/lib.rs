@@ -25,6 +25,7 @@ mod files;
 pub mod fuzzing;
 mod grpc;
 mod http;
+mod inline;
 mod keepalive;
 mod leases;
 mod metrics;

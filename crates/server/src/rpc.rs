@@ -1,6 +1,6 @@
 //! The services, one file each: those of etcd's API, and what operators ask beside it.
 
-mod answer;
+pub(crate) mod answer;
 pub(crate) mod auth;
 pub(crate) mod check;
 pub(crate) mod cluster;

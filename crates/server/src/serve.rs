@@ -1,15 +1,16 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use base::{Clock, Shutdown, TaskKind, outbox};
+use base::{Clock, Outbox, Shutdown, TaskKind, outbox};
 use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use socket2::{SockRef, TcpKeepalive};
 use thiserror::Error;
@@ -22,7 +23,8 @@ use tracing::{Instrument, debug, debug_span, info, warn};
 
 use crate::clients::{Caller, Full, Seat};
 use crate::config::Config;
-use crate::grpc::is_grpc;
+use crate::grpc::{is_direct, is_grpc};
+use crate::inline::{InlineCalls, InlineExecutor, own_task};
 use crate::keepalive::PingGuard;
 use crate::server::{Server, Shared};
 use crate::socket::Socket;
@@ -130,7 +132,6 @@ impl Server {
         cut: &Shutdown,
     ) -> Result<(), ServeError> {
         let clock = &self.shared.backend.clock;
-        let builder = Arc::new(connection_builder(&self.shared.backend.config, listener.serves));
         let (mut failures, mut refused) = (0, 0_u64);
         loop {
             let accepted = match shutdown.or(listener.socket.accept()).await {
@@ -153,13 +154,8 @@ impl Server {
                         }
                     };
                     tune(&stream);
-                    let connection = Connection {
-                        shared: self.shared.clone(),
-                        builder: builder.clone(),
-                        serves: listener.serves,
-                        peer,
-                        seat,
-                    };
+                    let connection =
+                        Connection { shared: self.shared.clone(), serves: listener.serves, peer, seat };
                     let work = connection.run(stream, listener.tls.clone(), shutdown.clone(), cut.clone());
                     let token = connections.token();
                     let observes = listener.serves == Serves::Observation;
@@ -192,7 +188,6 @@ impl Server {
 /// A client's connection.
 struct Connection {
     shared: Arc<Shared>,
-    builder: Arc<Builder<TokioExecutor>>,
     serves: Serves,
     peer: SocketAddr,
     /// Among the clients; members have none.
@@ -214,7 +209,9 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Connection { shared, builder, serves, peer, seat } = self;
+        let Connection { shared, serves, peer, seat } = self;
+        let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone());
+        let builder = connection_builder(&shared.backend.config, serves, executor);
         let (clock, metrics) = (shared.backend.clock.clone(), shared.backend.metrics.clone());
         let caller = seat.map(|seat| Caller::new(seat, name));
         let calling = caller.clone();
@@ -226,6 +223,9 @@ impl Connection {
             });
             // Boxed: HTTP/2 moves the future of a call several times before it runs.
             Box::pin(async move {
+                if !is_direct(request.uri().path()) {
+                    own_task().await;
+                }
                 drop(heard);
                 Ok::<_, Infallible>(answer(&shared, request, serves, peer).await)
             })
@@ -246,7 +246,7 @@ impl Connection {
         let failed = |error: StdError| debug!(%peer, error, "a connection ended");
         loop {
             tokio::select! {
-                ended = outbox.drive(connection.as_mut(), is_busy) => return ended.unwrap_or_else(failed),
+                ended = drive(connection.as_mut(), &mut calls, &mut outbox, is_busy) => return ended.unwrap_or_else(failed),
                 () = shutdown.begun() => break,
                 () = cut.begun() => return,
                 () = clock.sleep_until(next_look) => {
@@ -271,10 +271,20 @@ impl Connection {
             // A call that has arrived is read before it is looked for: else it would be cut off.
             biased;
             () = cut.begun() => {}
-            ended = outbox.drive(connection.as_mut(), is_busy) => ended.unwrap_or_else(failed),
+            ended = drive(connection.as_mut(), &mut calls, &mut outbox, is_busy) => ended.unwrap_or_else(failed),
             () = until_idle(caller.as_deref(), clock.as_ref(), first_look) => {}
         }
     }
+}
+
+/// Lets a connection work, with the calls that are inline, until it ends. Cancel-safe.
+async fn drive(
+    connection: Pin<&mut impl Future<Output = Result<(), StdError>>>,
+    calls: &mut InlineCalls,
+    outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+    is_busy: impl Fn() -> bool,
+) -> Result<(), StdError> {
+    outbox.drive(pin!(calls.run_with(connection)), is_busy).await
 }
 
 /// Waits until a client has nothing under way, and had nothing a look before: the end of an answer is on its way for a moment after
@@ -312,7 +322,7 @@ fn answer(
     answering.instrument(span)
 }
 
-fn connection_builder(config: &Config, serves: Serves) -> Builder<TokioExecutor> {
+fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor) -> Builder<InlineExecutor> {
     let (streams_max, (keepalive, answered_within)) = match serves {
         // How many clients another server has is its own business, which it bounds.
         Serves::Peers => (PEER_STREAMS_MAX, config.peer_keepalive),
@@ -321,7 +331,7 @@ fn connection_builder(config: &Config, serves: Serves) -> Builder<TokioExecutor>
             (config.keepalive_interval, config.keepalive_timeout),
         ),
     };
-    let mut builder = Builder::new(TokioExecutor::new());
+    let mut builder = Builder::new(executor);
     builder.http1().timer(TokioTimer::new());
     builder
         .http2()

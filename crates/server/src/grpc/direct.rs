@@ -36,7 +36,7 @@ pub(super) struct DirectKv {
 }
 
 /// Whether a call is answered once its one message is there as a whole. Its body has to refuse what comes behind that.
-pub(super) fn is_direct(path: &str) -> bool {
+pub(crate) fn is_direct(path: &str) -> bool {
     [TXN, RANGE, PUT, DELETE_RANGE].contains(&path)
 }
 

@@ -29,6 +29,7 @@ use tracing::{debug, warn};
 use super::{Connection, Peers, Route, answers, caller, packed};
 use crate::error::EtcdError;
 use crate::grpc::message::{gathered, whole_answer};
+use crate::inline::own_task;
 use crate::trace;
 use keyed::Keyed;
 use passed::Passed;
@@ -210,6 +211,9 @@ impl Forwarding<'_> {
         loop {
             // Looked up each time: a partition may be split meanwhile.
             let Keyed { place, brings_little } = self.keyed(head.uri.path(), &body);
+            if !brings_little {
+                own_task().await;
+            }
             let owner = place.filter(|_| asks_owner).and_then(|place| self.to_owner(place));
             // If that is not the owner after all, the leader knows who is, or is it again.
             asks_owner = owner.is_none();

@@ -1,11 +1,31 @@
 //! Answers that may be as large as what is asked for.
 
+use model::{Op, Txn};
 use prost::Message;
 use tonic::{Response, Status};
 
 /// The largest answer that is sent in one message: HTTP/2 here takes no more at once (2 GiB less 1, of which 5 bytes
 /// are gRPC's), and a client in Go no more either.
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize - 5;
+
+/// So many values may be in an answer that others wait behind: Kubernetes' transactions have one or two.
+pub(crate) const FEW_VALUES: usize = 8;
+
+/// Whether the answer to a transaction has a few values at most, whatever keys there are.
+pub(crate) fn brings_little(txn: &Txn) -> bool {
+    values_of(txn).is_some_and(|values| values <= FEW_VALUES)
+}
+
+/// How many values the answer has at most; `None` where that depends on the keys that there are.
+fn values_of(txn: &Txn) -> Option<usize> {
+    let values = |op: &Op| match op {
+        Op::Put(_) => Some(1),
+        Op::Range(op) => (op.range.is_single() || op.count_only).then_some(1),
+        Op::Delete(op) => (op.range.is_single() || !op.return_previous).then_some(1),
+        Op::Txn(txn) => values_of(txn),
+    };
+    txn.success.iter().chain(&txn.failure).map(values).sum()
+}
 
 /// The answer, or the error with Go's text for one that cannot be sent; without it the client would only see its call
 /// cancelled. Told before the answer is encoded, so that no second copy of it is made.

@@ -14,7 +14,7 @@ use proto::spliced::{DeleteRangeResponse, PutResponse, RangeResponse, RangeStrea
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
-use super::answer::sendable;
+use super::answer::{brings_little, sendable};
 use super::range_stream;
 use crate::admission::cost_bytes;
 use crate::backend::Backend;
@@ -22,6 +22,7 @@ use crate::clients::Caller;
 use crate::convert::{from_proto, to_proto};
 use crate::error::EtcdError;
 use crate::failure;
+use crate::inline::own_task;
 use crate::permissions::Access;
 
 /// How often the newest state is read when it is compacted under the read: each time history has been given up at a
@@ -39,6 +40,9 @@ impl KvService {
         let backend = &self.0;
         access.run(&txn, &backend.store.keys)?;
         backend.hot.txn(&txn);
+        if !brings_little(&txn) {
+            own_task().await;
+        }
         if !txn.is_read_only() {
             backend.check_keys(&txn)?;
             backend.admit(cost_bytes(&txn)).await?;
@@ -113,6 +117,9 @@ impl Kv for KvService {
         let op = from_proto::range(request)?;
         access.read(&op.range)?;
         self.0.hot.read(op.range.start());
+        if !op.range.is_single() {
+            own_task().await;
+        }
         let _turn = match &caller {
             Some(caller) if is_list(&op) => {
                 let turn = caller.begin_list(is_page(&op), self.0.clock.as_ref()).await;

@@ -7,12 +7,12 @@ use std::task::{Context, Poll};
 use base::{ManualClock, SeededRandom, Supervisor};
 use engine::MemoryEngine;
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, poll_fn};
 use layout::KeySpace;
 use partition::{Settings, Store, World};
 use prometheus_client::registry::Registry;
-use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::service::kv_server::Kv;
 use tokio::io::{AsyncWriteExt, DuplexStream, ReadBuf, duplex};
 use tokio::runtime::Builder;
@@ -107,7 +107,6 @@ where
     let peer = SocketAddr::from(([127, 0, 0, 1], 1));
     let connection = Connection {
         shared: server.shared.clone(),
-        builder: Arc::new(connection_builder(&Config::default(), Serves::Everything)),
         serves: Serves::Everything,
         peer,
         seat: server.seat(Serves::Everything, peer.ip()).ok().flatten(),
@@ -140,6 +139,43 @@ async fn answers_to_what_was_asked_together_go_together() {
     let writes = writes.load(Ordering::Relaxed);
     assert!(writes <= 5, "90 answers took {writes} writes");
     runtime.shutdown_background();
+}
+
+#[tokio::test]
+async fn calls_about_single_keys_take_no_task_and_those_that_may_bring_much_do() {
+    let (ours, pipe) = duplex(PIPE_BYTES);
+    let mut serving = pin!(serve(server(ManualClock::default()).await, pipe, Shutdown::new()));
+    // The tasks of calls go here, and never run.
+    let tasks = Builder::new_current_thread().enable_all().build().unwrap();
+    let serving = poll_fn(|context| {
+        let _entered = tasks.enter();
+        serving.as_mut().poll(context)
+    });
+    let client = connect(ours).await;
+    let asking = async {
+        let get = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+        let delete = DeleteRangeRequest { key: "a".into(), prev_kv: true, ..DeleteRangeRequest::default() };
+        client.clone().put(PutRequest { key: "a".into(), ..PutRequest::default() }).await.unwrap();
+        assert_eq!(client.clone().range(get.clone()).await.unwrap().into_inner().count, 1);
+        assert_eq!(client.clone().delete_range(delete.clone()).await.unwrap().into_inner().deleted, 1);
+        assert_eq!(tasks.metrics().num_alive_tasks(), 0);
+        let [mut first, mut second, mut third] = [client.clone(), client.clone(), client];
+        tokio::select! {
+            _ = first.range(RangeRequest { range_end: "b".into(), ..get.clone() }) => panic!("a list"),
+            _ = second.delete_range(DeleteRangeRequest { range_end: "b".into(), ..delete }) => panic!("a deletion"),
+            _ = third.range_stream(get) => panic!("a stream"),
+            () = async {
+                while tasks.metrics().num_alive_tasks() < 3 {
+                    tokio::task::yield_now().await;
+                }
+            } => {}
+        }
+    };
+    tokio::select! {
+        () = serving => panic!("the connection has ended"),
+        () = asking => {}
+    }
+    tasks.shutdown_background();
 }
 
 #[tokio::test]

@@ -8,9 +8,7 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use super::{DELETE_RANGE, Forwarding, PUT, TXN};
 use crate::convert::from_proto;
 use crate::grpc::message::message_of;
-
-/// So many values may be in an answer that others wait behind: Kubernetes' transactions have one or two.
-const FEW_VALUES: usize = 8;
+use crate::rpc::answer::brings_little;
 
 /// What decides on a call's way.
 #[derive(Default)]
@@ -43,26 +41,12 @@ fn txn_of(path: &str, body: &Bytes, max_txn_ops: usize) -> Option<Txn> {
     }
 }
 
-fn brings_little(txn: &Txn) -> bool {
-    values_of(txn).is_some_and(|values| values <= FEW_VALUES)
-}
-
-/// How many values the answer has at most; `None` where that depends on the keys that there are.
-fn values_of(txn: &Txn) -> Option<usize> {
-    let values = |op: &Op| match op {
-        Op::Put(_) => Some(1),
-        Op::Range(op) => (op.range.is_single() || op.count_only).then_some(1),
-        Op::Delete(op) => (op.range.is_single() || !op.return_previous).then_some(1),
-        Op::Txn(txn) => values_of(txn),
-    };
-    txn.success.iter().chain(&txn.failure).map(values).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use proto::etcdserverpb::{RangeRequest, RequestOp, request_op};
 
     use super::*;
+    use crate::rpc::answer::FEW_VALUES;
 
     fn body(message: &impl Message) -> Bytes {
         proto::codec::framed(message).unwrap()
