@@ -36,6 +36,20 @@ func regionKey(key []byte) []byte {
 	return codec.EncodeBytes(nil, key)
 }
 
+// within is the part of a range of keys that lies in the region. An empty end is none.
+func within(region *metapb.Region, start, end []byte) ([]byte, []byte) {
+	// An empty border is no encoded key, and stays empty.
+	_, first, _ := codec.DecodeBytes(region.GetStartKey(), nil)
+	_, behind, _ := codec.DecodeBytes(region.GetEndKey(), nil)
+	if bytes.Compare(first, start) > 0 {
+		start = first
+	}
+	if len(end) == 0 || len(behind) > 0 && bytes.Compare(behind, end) < 0 {
+		end = behind
+	}
+	return start, end
+}
+
 // split cuts the region that holds key, so that one begins there. The leader of the new one is on the next store.
 func (c *cluster) split(key []byte) *metapb.Region {
 	at := regionKey(key)

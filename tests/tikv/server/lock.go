@@ -9,6 +9,8 @@ import (
 	"github.com/pingcap/kvproto/pkg/kvrpcpb"
 	"github.com/tikv/client-go/v2/testutils"
 	"github.com/tikv/client-go/v2/tikvrpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // heldLock is the lock that the transaction holds on the key, or nil.
@@ -50,24 +52,30 @@ func (c *cluster) timeToLive(key []byte) uint64 {
 	return 0
 }
 
-// KvScanLock keeps to the range and the limit, which the store does not look at, and tells how long locks live.
+// KvScanLock keeps to the range and the limit, and tells how long locks live. The store would look at every record of the
+// region, which TiKV does not: a takeover would be timed by how much is stored.
 func (s *store) KvScanLock(ctx context.Context, r *kvrpcpb.ScanLockRequest) (*kvrpcpb.ScanLockResponse, error) {
-	response, err := send[kvrpcpb.ScanLockResponse](ctx, s, tikvrpc.CmdScanLock, r, r.Context)
+	// Before the epoch is checked: if that is the client's then, it was so here.
+	region, _ := s.cluster.regions.GetRegion(r.Context.GetRegionId())
+	checked, err := s.KvBatchGet(ctx, &kvrpcpb.BatchGetRequest{Context: r.Context})
+	if err != nil || checked.RegionError != nil {
+		return &kvrpcpb.ScanLockResponse{RegionError: checked.GetRegionError()}, err
+	}
+	start, end := within(region, r.StartKey, r.EndKey)
+	if len(end) > 0 && bytes.Compare(start, end) >= 0 {
+		return &kvrpcpb.ScanLockResponse{}, nil
+	}
+	locks, err := s.cluster.client.MvccStore.ScanLock(start, end, r.MaxVersion)
 	if err != nil {
-		return nil, err
+		return nil, status.Error(codes.Internal, err.Error())
 	}
-	var within []*kvrpcpb.LockInfo
-	for _, lock := range response.Locks {
-		before := bytes.Compare(lock.Key, r.StartKey) < 0
-		behind := len(r.EndKey) > 0 && bytes.Compare(lock.Key, r.EndKey) >= 0
-		full := r.Limit > 0 && len(within) == int(r.Limit)
-		if !before && !behind && !full {
-			lock.LockTtl = s.cluster.timeToLive(lock.Key)
-			within = append(within, lock)
-		}
+	if r.Limit > 0 {
+		locks = locks[:min(len(locks), int(r.Limit))]
 	}
-	response.Locks = within
-	return response, nil
+	for _, lock := range locks {
+		lock.LockTtl = s.cluster.timeToLive(lock.Key)
+	}
+	return &kvrpcpb.ScanLockResponse{Locks: locks}, nil
 }
 
 // KvResolveLock resolves the locks of many transactions one after another: the store takes one at a time.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"context"
 	"math"
 	"slices"
@@ -32,7 +33,7 @@ func (s *store) KvScan(ctx context.Context, r *kvrpcpb.ScanRequest) (*kvrpcpb.Sc
 	}
 	if r.Reverse {
 		// Backward, start_key is the upper end, which is not read.
-		request.StartKey, request.EndKey = r.EndKey, r.StartKey
+		request.StartKey, request.EndKey = s.lowestNeeded(ctx, r), r.StartKey
 		request.Limit, request.Reverse = math.MaxInt32, false
 	}
 	response, err := send[kvrpcpb.ScanResponse](ctx, s, tikvrpc.CmdScan, &request, r.Context)
@@ -49,4 +50,18 @@ func (s *store) KvScan(ctx context.Context, r *kvrpcpb.ScanRequest) (*kvrpcpb.Sc
 		}
 	}
 	return response, nil
+}
+
+// lowestNeeded is a key from which on a backward scan finds all that it may return: the end of a log is not found by reading
+// all of it.
+func (s *store) lowestNeeded(ctx context.Context, r *kvrpcpb.ScanRequest) []byte {
+	found, err := send[kvrpcpb.ScanResponse](ctx, s, tikvrpc.CmdScan, r, r.Context)
+	if err != nil || r.Limit == 0 || len(found.Pairs) < int(r.Limit) {
+		return r.EndKey
+	}
+	// A lock has no key here, and with nothing in the range the store may name one below it.
+	if lowest := found.Pairs[r.Limit-1].Key; bytes.Compare(lowest, r.EndKey) > 0 {
+		return lowest
+	}
+	return r.EndKey
 }

@@ -47,6 +47,7 @@ func TestAScanIsTheSameInBothDirectionsAndForKeysAlone(t *testing.T) {
 		{kvrpcpb.ScanRequest{StartKey: []byte("b"), EndKey: []byte("d"), Limit: 9}, "b= c=3"},
 		{kvrpcpb.ScanRequest{StartKey: []byte("d"), EndKey: []byte("b"), Limit: 9, Reverse: true}, "c=3 b="},
 		{kvrpcpb.ScanRequest{StartKey: []byte{0xff}, EndKey: []byte("b"), Limit: 2, Reverse: true}, "d= c=3"},
+		{kvrpcpb.ScanRequest{StartKey: []byte{0xff}, EndKey: []byte("a"), Limit: 1, Reverse: true}, "d="},
 		{kvrpcpb.ScanRequest{EndKey: []byte("b"), Limit: 2, Reverse: true}, ""},
 		{kvrpcpb.ScanRequest{StartKey: []byte("c"), Limit: 1, KeyOnly: true}, "c="},
 	} {
@@ -157,6 +158,25 @@ func TestLocksAreFoundInTheirRangeAndUpToTheLimit(t *testing.T) {
 	must(t, err)
 	if len(response.Locks) != 1 || string(response.Locks[0].Key) != "b" || response.Locks[0].LockTtl != 3000 {
 		t.Errorf("found %v", response.Locks)
+	}
+}
+
+func TestARegionTellsOfItsOwnLocksOnly(t *testing.T) {
+	c := start(t, Options{Splits: []string{"b", "c"}})
+	for _, key := range []string{"a", "b", "c"} {
+		_, err := c.prewrite(key, "", c.now())
+		must(t, err)
+	}
+	store, region := c.at("b")
+	request := &kvrpcpb.ScanLockRequest{Context: region, MaxVersion: c.now()}
+	response, err := store.KvScanLock(c.ctx, request)
+	must(t, err)
+	if len(response.Locks) != 1 || string(response.Locks[0].Key) != "b" {
+		t.Errorf("found %v", response.Locks)
+	}
+	region.RegionEpoch.Version++
+	if response, err = store.KvScanLock(c.ctx, request); err != nil || response.RegionError == nil {
+		t.Errorf("at another epoch: %v, %v", response, err)
 	}
 }
 
