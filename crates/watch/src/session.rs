@@ -288,6 +288,8 @@ impl Session {
                     return Ok(update);
                 }
                 self.history_had_turn = true;
+                // History that is in memory never has anybody wait, however long it is and however little of it is wanted.
+                tokio::task::coop::consume_budget().await;
             } else if let Some(update) = self.progress() {
                 return Ok(update);
             } else if self.ready.is_empty() {
@@ -338,7 +340,10 @@ impl Session {
                 let whole_from = change.revision.next();
                 return Ok(Some(self.compacted(id, whole_from)));
             }
-            if wants_previous && staged.looked_up == 0 {
+            // Of many who watch, the first one has looked it up.
+            let at_hand = if wants_previous { event.previous() } else { None };
+            let is_missing = wants_previous && at_hand.is_none() && !change.previous.is_none();
+            if is_missing && staged.looked_up == 0 {
                 let next = looked_up_together(staged.events.get(staged.whole.len()..).unwrap_or_default());
                 // Before: if this future is dropped, the next one asks for each alone, and gets on however often that happens.
                 staged.looked_up = next.len();
@@ -348,7 +353,7 @@ impl Session {
                     return Err(error);
                 }
             }
-            let previous = match wants_previous {
+            let previous = match is_missing {
                 true => match self.history.previous(event).await {
                     Ok(previous) => previous,
                     Err(HistoryError::Compacted(compacted)) => {
@@ -356,7 +361,7 @@ impl Session {
                     }
                     Err(error) => return Err(error),
                 },
-                false => None,
+                false => at_hand,
             };
             staged.bytes += event.key_value.len() + previous.as_ref().map_or(0, Bytes::len);
             staged.whole.push((event.clone(), previous));

@@ -267,11 +267,40 @@ fn what_many_events_replaced_is_looked_up_together() {
     assert_eq!(store.past.looked_up_together.lock().len(), 4, "one alone is only asked for");
 }
 
+#[test]
+fn what_an_event_has_at_hand_is_not_asked_for() {
+    let mut store = Store::new();
+    store.put("a");
+    let mut session = store.session();
+    session.watch(request("a", "c", None)).unwrap();
+    store.commit(&[vec![("a", false), ("b", false)]]);
+    store.past.batches.lock()[1].events[0].keep_previous("2".into());
+    store.past.is_out_of_reach.store(true, Ordering::Relaxed);
+    assert_eq!(line(poll(&mut session)), "0 [put a@3<2, put b@3] 3");
+}
+
+#[tokio::test]
+async fn who_reads_a_long_history_of_other_keys_lets_others_run() {
+    let mut store = Store::new();
+    (0..1000).for_each(|_| store.put("other"));
+    store.put("a");
+    let mut session = store.session();
+    session.watch(request("a", "b", Some(2))).unwrap();
+    let first = tokio::select! {
+        biased;
+        _ = session.next() => "the watcher",
+        () = tokio::task::yield_now() => "another one",
+    };
+    assert_eq!(first, "another one");
+    assert_eq!(line(session.next().await.ok()), "0 [put a@1002] 1002");
+}
+
 /// The stream stands still meanwhile, each time for as long as the store tries.
 #[test]
 fn what_many_events_replaced_is_not_asked_for_again_when_it_cannot_be_read() {
     let mut store = Store::new();
     let mut session = store.session();
+    store.put("a");
     session.watch(request("a", "c", None)).unwrap();
     store.commit(&[vec![("a", false), ("b", false)]]);
     store.past.is_out_of_reach.store(true, Ordering::Relaxed);
