@@ -4,6 +4,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use engine::{ReadError, Scan, ScanPage, Snapshot};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
 use crate::queue::Request;
 use crate::read::{Files, Memory, Wanted, in_order};
@@ -95,18 +97,39 @@ async fn read<T: Send + 'static>(
         }
         tokio::task::yield_now().await;
     }
-    let turn = shared.disk_reads.clone().acquire_owned().await;
-    let shared = shared.clone();
+    let fs = shared.fs.clone();
     let rest = move || {
-        // Also when nobody waits for it any more.
-        let _turn = turn;
         files
-            .read(shared.fs.as_ref(), &wanted[done..], memory, |slot, value| put(&mut slots, slot, value))
+            .read(fs.as_ref(), &wanted[done..], memory, |slot, value| put(&mut slots, slot, value))
             .map(|()| slots)
     };
-    match tokio::task::spawn_blocking(rest).await {
-        Ok(read) => read,
-        Err(error) => Err(ReadError::Unavailable(format!("the read was given up: {error}"))),
+    in_turn(shared.disk_reads.clone(), rest).await
+}
+
+/// Reads on a thread for blocking work, with one of `turns`.
+///
+/// The turn is waited for in a task of its own: it is given to who waits, whether that one is polled or not, and a stream whose client
+/// takes nothing is not.
+async fn in_turn<T: Send + 'static>(
+    turns: Arc<Semaphore>,
+    read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+) -> Result<T, ReadError> {
+    let mut reading = JoinSet::new();
+    reading.spawn(async move {
+        let turn = turns.acquire_owned().await;
+        tokio::task::spawn_blocking(move || {
+            // Also when nobody waits for it any more.
+            let _turn = turn;
+            read()
+        })
+        .await
+    });
+    match reading.join_next().await {
+        Some(Ok(Ok(read))) => read,
+        Some(Ok(Err(error)) | Err(error)) => {
+            Err(ReadError::Unavailable(format!("the read was given up: {error}")))
+        }
+        None => Err(ReadError::Unavailable("the read was not begun".to_owned())),
     }
 }
 
@@ -241,5 +264,24 @@ impl EmbeddedSnapshot {
         let put = |records: &mut Vec<(Bytes, Bytes)>, slot: usize, value| records[slot].1 = value;
         let records = read(&self.shared, (files, wanted), Memory::Own, records, put).await?;
         Ok(ScanPage { records, next })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn who_waits_for_a_turn_and_is_not_polled_keeps_nobody_from_the_disk() {
+        let turns = Arc::new(Semaphore::new(0));
+        let stalled = pin!(in_turn(turns.clone(), || Ok(1)));
+        assert!(stalled.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        turns.add_permits(1);
+        // A backstop: nothing here takes time.
+        let next = tokio::time::timeout(Duration::from_secs(60), in_turn(turns, || Ok(2))).await;
+        assert_eq!(next.expect("its turn comes").unwrap(), 2);
     }
 }

@@ -116,9 +116,6 @@ struct RealFile {
 /// What the system counts the space of a file in.
 const BLOCK_BYTES: u64 = 512;
 
-/// So many zeros are written at once.
-static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-
 impl RealFile {
     fn new(file: fs::File) -> RealFile {
         RealFile { file, tells_of_waiting: AtomicBool::new(true) }
@@ -126,13 +123,7 @@ impl RealFile {
 
     /// Takes space up to `len` on a file system that cannot be asked for it: what was never written has none.
     fn fill_with_zeros(&self, len: u64) -> io::Result<()> {
-        let mut at = self.file.metadata()?.len();
-        while at < len {
-            let some = ZEROS.len().min(usize::try_from(len - at).unwrap_or(usize::MAX));
-            self.file.write_all_at(&ZEROS[..some], at)?;
-            at += some as u64;
-        }
-        Ok(())
+        crate::zeros::write(self, self.file.metadata()?.len()..len)
     }
 }
 
