@@ -26,6 +26,8 @@ pub(crate) const APPLY_STEP: usize = 512;
 pub(crate) const CHANGES_KEPT: usize = 4096;
 /// Different pairs of a segment's `deletions` that are told apart; more are counted together.
 const DELETION_SPANS_MAX: usize = 4096;
+/// With so many retired segments open for snapshots, none is rewritten that gives nothing back by itself: the store would double.
+const RETIRED_OPEN_MAX: usize = 4;
 
 /// What is shared under the lock.
 pub(crate) struct State {
@@ -58,6 +60,8 @@ pub(crate) struct Segment {
     pub(crate) live: u64,
     /// Bytes of deletions in it, by the first and last segment they cover.
     pub(crate) deletions: HashMap<(u32, u32), u64>,
+    /// All of these.
+    deletion_bytes: u64,
     /// No more is written to it.
     pub(crate) sealed: bool,
     /// The frame that retired it: the file is open only for snapshots that show less.
@@ -99,6 +103,7 @@ impl Segment {
             len: 0,
             live: 0,
             deletions: HashMap::new(),
+            deletion_bytes: 0,
             sealed: false,
             retired: None,
             damaged: false,
@@ -111,10 +116,17 @@ impl Segment {
         self.sealed && !self.damaged && !self.unreadable
     }
 
+    /// They are to be counted anew.
+    pub(crate) fn forget_deletions(&mut self) {
+        self.deletions.clear();
+        self.deletion_bytes = 0;
+    }
+
     /// Counts the record of a deletion.
     pub(crate) fn add_deletion(&mut self, covers: (u32, u32), len: u64) {
         let known = self.deletions.contains_key(&covers) || self.deletions.len() < DELETION_SPANS_MAX;
-        // Counted as covering everything, the record seems needed for longer than it is.
+        self.deletion_bytes += len;
+        // Counted as covering everything, the record seems needed until its segment is rewritten as the oldest.
         *self.deletions.entry(if known { covers } else { (0, u32::MAX) }).or_default() += len;
     }
 }
@@ -265,6 +277,20 @@ impl State {
             .map(|(_, len)| len)
             .sum();
         segment.live + deletions
+    }
+
+    /// The oldest segment, if deletions take more than a tenth of the files, and a segment. Any segment of its span keeps a deletion,
+    /// also one that never held the key and will never be worth rewriting; once all older ones are rewritten, none does.
+    ///
+    /// None where some segment cannot be rewritten, as that might never end; nor while a snapshot keeps the files of those that were.
+    pub(crate) fn keeps_deletions(&self, segment_bytes: u64) -> Option<u32> {
+        let complete =
+            || self.segments.iter().filter(|(_, segment)| segment.sealed && segment.retired.is_none());
+        let deletion_bytes: u64 = complete().map(|(_, segment)| segment.deletion_bytes).sum();
+        let is_worth =
+            deletion_bytes > self.total_bytes / 10 + segment_bytes && self.retired < RETIRED_OPEN_MAX;
+        let (&oldest, _) = complete().next()?;
+        (is_worth && complete().all(|(_, segment)| segment.may_be_rewritten())).then_some(oldest)
     }
 
     /// Counts the record of a deletion in its segment.

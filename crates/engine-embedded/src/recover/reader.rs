@@ -275,7 +275,7 @@ impl Reader<'_> {
             };
             for segment in segments.values_mut() {
                 segment.live = 0;
-                segment.deletions.clear();
+                segment.forget_deletions();
             }
             for run in &mut runs {
                 let rescan = run.segment == bad;

@@ -11,7 +11,8 @@ pub(super) type Older<'a> = (&'a Bytes, Option<&'a Option<Entry>>);
 
 /// What changed records were before, for as long as an open snapshot needs it.
 ///
-/// It holds nothing when no snapshot is open, and at most one version per key and open snapshot.
+/// It holds nothing when no snapshot is open, and at most one version per key and snapshot that was opened since the oldest
+/// open one.
 #[derive(Default)]
 pub(crate) struct Undo {
     /// Per key, in order: the batch that changed it, and what the record was before.
@@ -81,7 +82,7 @@ impl Undo {
 }
 
 fn version(versions: &VecDeque<(u64, Option<Entry>)>, at: u64) -> Option<&Option<Entry>> {
-    versions.iter().find(|(seq, _)| *seq > at).map(|(_, old)| old)
+    versions.get(versions.partition_point(|(seq, _)| *seq <= at)).map(|(_, old)| old)
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use base::{Clock, SystemClock};
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine, ReadError};
+use engine::{Batch, CommitError, Engine, ReadError, Write};
 
-use super::{dump, put, small};
+use super::{dump, open, put, small};
+use crate::fs::sim::SimFs;
 use crate::{Config, EmbeddedEngine, OpenError};
 
 fn config(dir: &tempfile::TempDir) -> Config {
@@ -208,4 +209,35 @@ async fn what_is_left_of_a_large_batch_is_copied_in_small_steps() {
     assert_eq!(after.segments_retired, 1);
     // Of three values each: commits get their turn in between.
     assert!(after.groups >= before.groups + 8, "{before:?} and then {after:?}");
+}
+
+#[tokio::test]
+async fn data_that_never_changes_does_not_keep_the_deletions_of_other_keys() {
+    let fs = SimFs::default();
+    let engine = open(&fs).unwrap();
+    let keys: Vec<_> = (0..2000).map(|number| format!("{number:0100}")).collect();
+    let write_all = async |write: fn(Bytes) -> Write| {
+        for some in keys.chunks(50) {
+            let writes = some.iter().map(|key| write(key.clone().into())).collect();
+            engine.commit(Batch { writes, ..Batch::default() }).await.unwrap();
+        }
+    };
+    write_all(|key| Write::Put(key, "old".into())).await;
+    for number in 0..48 {
+        engine.commit(put(&format!("cold {number}"), vec![7; 1000])).await.unwrap();
+    }
+    write_all(|key| Write::Put(key, "new".into())).await;
+    let snapshot = engine.snapshot().await.unwrap();
+    write_all(Write::Delete).await;
+    engine.reclaim().await.unwrap();
+    assert!(
+        engine.usage().total_bytes > 200 << 10,
+        "nothing that lives is copied while its file has to stay"
+    );
+    drop(snapshot);
+    engine.reclaim().await.unwrap();
+    let usage = engine.usage();
+    assert!(usage.total_bytes < usage.live_bytes * 13 / 10 + (40 << 10), "{usage:?}");
+    engine.close().await;
+    assert_eq!(dump(&open(&fs).unwrap()).await.len(), 48);
 }

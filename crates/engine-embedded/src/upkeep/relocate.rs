@@ -55,7 +55,9 @@ impl Upkeep {
             if !full && !self.shared.state.read().wants_reclaim(segment_bytes) {
                 return;
             }
-            let Some(victim) = self.worst(u32::MAX) else { return };
+            let Some(victim) = self.worst(u32::MAX).or_else(|| self.keeps_deletions(u32::MAX)) else {
+                return;
+            };
             if let Err(failure) = self.rewrite(victim) {
                 self.give_up(victim, &failure);
                 return;
@@ -100,10 +102,17 @@ impl Upkeep {
                 Err(error) => return Err(read_error(&error)),
             }
         }
+        self.rewrite_each(|last| self.worst(last))?;
+        // Also what that has copied deletions to.
+        self.rewrite_each(|last| self.keeps_deletions(last))
+    }
+
+    /// Rewrites what `next` names of the segments up to the one that is the last now.
+    fn rewrite_each(&self, next: impl Fn(u32) -> Option<u32>) -> Result<(), ReadError> {
         // Those that come into being meanwhile hold what is needed: looking at them again would not end.
         let last = self.shared.state.read().segments.keys().next_back().copied().unwrap_or(0);
         loop {
-            let Some(victim) = self.worst(last) else { return Ok(()) };
+            let Some(victim) = next(last) else { return Ok(()) };
             if let Err(failure) = self.rewrite(victim) {
                 self.give_up(victim, &failure);
                 match failure {
@@ -119,6 +128,12 @@ impl Upkeep {
             }
             self.urgent();
         }
+    }
+
+    /// See [`crate::state::State::keeps_deletions`]; up to `last`. Not on a full disk: by itself it gives nothing back.
+    fn keeps_deletions(&self, last: u32) -> Option<u32> {
+        let oldest = self.shared.state.read().keeps_deletions(self.shared.config.segment_bytes);
+        oldest.filter(|oldest| *oldest <= last && !self.is_full())
     }
 
     /// The complete segment, up to `last`, of which the largest part is not needed, if that is worth the work. On
@@ -144,15 +159,14 @@ impl Upkeep {
             let Some(segment) = state.segments.get(&id).filter(|segment| segment.may_be_rewritten()) else {
                 continue;
             };
-            let needed = state.needed(id);
-            if !is_worth(segment.len, needed) || with_frames(needed) > needed_max {
-                continue;
-            }
-            // In thousandths, so that an old segment goes before a slightly worse new one.
-            let part = needed * 1000 / segment.len.max(1);
-            if worst.is_none_or(|(least, ..)| part < least) {
-                worst = Some((part, id, needed));
-            }
+            let is_worse = |needed: u64| {
+                // In thousandths, so that an old segment goes before a slightly worse new one.
+                let part = needed * 1000 / segment.len.max(1);
+                let may_be = is_worth(segment.len, needed) && with_frames(needed) <= needed_max;
+                (may_be && worst.is_none_or(|(least, ..)| part < least)).then_some((part, id, needed))
+            };
+            // What lives rules most out: to weigh the deletions takes thousands of look-ups.
+            worst = is_worse(segment.live).and_then(|_| is_worse(state.needed(id))).or(worst);
         }
         worst.map(|(_, id, needed)| (id, needed))
     }
