@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use clients::put;
-use program::{failed, limited, output, succeeded, text};
+use program::{failed, limited, output, succeeded, text, under_ulimit};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{DeleteRangeRequest, RangeResponse};
 use single::{all, start, stop};
@@ -159,6 +159,19 @@ async fn a_disk_that_gets_full_is_named_and_leaves_nothing() {
     assert!(refused.contains("a.db.partial: File too large"), "{refused}");
     assert_eq!(names(temp.path()), ["data"]);
     succeeded(&export(&dir, &file, &[]));
+}
+
+/// As the usual limit is for a store of some hundred segments.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_soft_limit_of_open_files_that_is_too_low_for_the_store_is_raised() {
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, file) = (temp.path().join("data"), temp.path().join("a.db"));
+    filled(&dir).await;
+    let (dir_flag, to) =
+        (format!("--data-dir={}", dir.display()), format!("--to-snapshot={}", file.display()));
+    let refused = failed(&under_ulimit("-n 8", &["export", &dir_flag, &to]));
+    assert!(refused.contains("Too many open files"), "{refused}");
+    succeeded(&under_ulimit("-Sn 8", &["export", &dir_flag, &to]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

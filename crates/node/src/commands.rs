@@ -163,6 +163,8 @@ pub(crate) fn parse(source: &dyn Source, problems: &mut Problems) -> Option<Pars
 
 /// Runs a command to its end.
 pub fn operate(command: &OperatorCommand) -> ExitCode {
+    // Opening a data directory takes two for each segment: the usual 1,024 end at 16 GiB.
+    crate::raise_open_files();
     match command {
         OperatorCommand::Backup(arguments) => backup::run(arguments),
         OperatorCommand::Check(arguments) => check::run(arguments),

@@ -39,7 +39,12 @@ pub fn failed(output: &Output) -> String {
 
 /// A shell with this limit on the size of files, in blocks of 512 bytes: a write beyond it fails as on a full disk.
 pub fn limited(blocks: u32, arguments: &[&str]) -> Output {
-    let script = format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\"");
+    under_ulimit(&format!("-f {blocks}"), arguments)
+}
+
+/// Runs the program to its end with this limit, in the shell's words.
+pub fn under_ulimit(limit: &str, arguments: &[&str]) -> Output {
+    let script = format!("trap '' XFSZ; ulimit {limit}; exec \"$@\"");
     let mut command = Command::new("sh");
     command.args(["-c", &script, "sh", env!("CARGO_BIN_EXE_orlop")]).args(arguments).env_clear();
     command.env("PATH", "/usr/bin:/bin").stdin(Stdio::null()).output().unwrap()
