@@ -155,9 +155,9 @@ pub struct FollowResponse {
     /// What was published before the stream began.
     #[prost(int64, optional, tag = "3")]
     pub published: Option<i64>,
-    /// Who owns the partitions from now on.
-    #[prost(message, optional, tag = "4")]
-    pub owners: Option<crate::peer::Owners>,
+    /// Who owns the partitions from now on, an encoded `orlop.peer.v1.Owners`.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub owners: Option<Bytes>,
     /// Who is to be followed instead.
     #[prost(message, optional, tag = "5")]
     pub follow_instead: Option<crate::peer::Member>,

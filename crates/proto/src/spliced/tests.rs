@@ -25,7 +25,7 @@ impl Splice for crate::peer::FollowResponse {
             batch: self.batch.as_ref().map(|batch| batch.encode_to_vec().into()),
             compacted: self.compacted,
             published: self.published,
-            owners: self.owners.clone(),
+            owners: self.owners.as_ref().map(|owners| owners.encode_to_vec().into()),
             follow_instead: self.follow_instead.clone(),
         }
     }

@@ -1,11 +1,12 @@
 //! Spreading the partitions over the members, and splitting those that are written most, while this process leads.
 //!
 //! Every member gets about as much to write as any other one, and of partitions that are hardly written about as many; the
-//! leader, which does more than that, not more than others. One partition moves at a time. One that was fetched back, because
+//! leader, which does more than that, not more than others. Few partitions move at a time. One that was fetched back, because
 //! a transaction needed it together with others or its owner did not get done with it, stays with the leader for a while, longer
 //! each time.
 
 mod border;
+mod moves;
 mod rates;
 mod reach;
 
@@ -23,6 +24,7 @@ use tracing::{info, warn};
 
 use super::Peers;
 use super::owners::Table;
+use moves::{PARTITION_WEIGHT, Partition, next_moves};
 use rates::Rates;
 use reach::Reach;
 
@@ -33,12 +35,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const STAYS_MIN: Duration = Duration::from_secs(10);
 const STAYS_MAX: Duration = Duration::from_secs(1280);
 
-/// What a partition counts beside what is written to it, in writes per second: so much that partitions are spread by their
-/// number as long as little is written.
-const PARTITION_WEIGHT: u64 = 1000;
-/// After a move the fuller of the two members must have less than before by one part in so many of what moved: rates change
-/// all the time.
-const GAIN_MIN_ONE_IN: u64 = 4;
+/// The pause after everybody was told who owns what, for each partition: that message grows with their number, and so does how
+/// many move at a time. Meanwhile the leader passes on what comes to the wrong server.
+const TELL_PAUSE_PER_PARTITION: Duration = Duration::from_micros(50);
 
 /// The pause after a split by itself, until the rates show what it has done.
 const SPLIT_AGAIN_AFTER: Duration = Duration::from_secs(30);
@@ -147,13 +146,15 @@ impl Balance {
                         rests.note_failures(&assignments.members(), failures, self.clock.now());
                         self.note_fetched(&mut rests.fetched);
                         self.relieve(assignments, &rests.failed);
-                        self.move_one(assignments, (&rates, &reach), &rests);
+                        self.move_some(assignments, (&rates, &reach), &rests);
                     }
                     continue;
                 }
             }
             let now = owners.borrow_and_update().clone();
             self.tell(&now);
+            let pause = TELL_PAUSE_PER_PARTITION * u32::try_from(now.len()).unwrap_or(u32::MAX);
+            self.clock.sleep_until(self.clock.now() + pause).await;
         }
     }
 
@@ -171,7 +172,7 @@ impl Balance {
         owners.set(table);
         self.peers
             .feeds
-            .hand(|| FollowResponse { owners: Some(owners.to_wire()), ..FollowResponse::default() });
+            .hand(|| FollowResponse { owners: Some(owners.encoded()), ..FollowResponse::default() });
     }
 
     /// Notes what was fetched back since the last time.
@@ -193,9 +194,9 @@ impl Balance {
             return false;
         }
         let written = if writes_per_sec > 0 { rates.above(writes_per_sec) } else { Vec::new() };
-        // One whose writes go to a single key has none.
+        // One whose writes go to a single key has none, nor one whose keys only ascend.
         let with_border = written.into_iter().find_map(|(place, rate)| {
-            Some((place, rate, border::border(keys.newest_changes(place, CHANGES_LOOKED_AT))?))
+            Some((place, rate, border::lasting_border(&keys.newest_changes(place, CHANGES_LOOKED_AT))?))
         });
         if let Some((place, rate, border)) = with_border {
             info!(place, writes_per_sec = rate, %border, "a partition is split, because much is written to it");
@@ -273,7 +274,7 @@ impl Balance {
         }
     }
 
-    fn move_one(
+    fn move_some(
         &self,
         assignments: &Assignments,
         (rates, reach): (&Rates, &Reach),
@@ -290,12 +291,16 @@ impl Balance {
             reach.is_reached(*member) && failed.get(member).is_none_or(|rest| rest.until <= now)
         };
         let members: Vec<_> = owning.filter(can_own).map(Incarnation).collect();
-        let may_go = |place: usize| fetched.get(&place).is_none_or(|fetched| fetched.until <= now);
-        let is_kept = |place: usize| assignments.is_kept(place);
-        let weight = |place| PARTITION_WEIGHT + rates.per_sec(place);
-        let Some((place, owner)) = next_move(&owners, &members, weight, may_go, is_kept) else { return };
-        info!(place, "a partition is moved, to spread the load");
-        assignments.assign(place, owner);
+        let partitions = owners.iter().enumerate().map(|(place, &owner)| Partition {
+            owner,
+            weight: PARTITION_WEIGHT + rates.per_sec(place),
+            may_go: fetched.get(&place).is_none_or(|fetched| fetched.until <= now),
+            is_kept: assignments.is_kept(place),
+        });
+        for (place, owner) in next_moves(partitions.collect(), &members) {
+            info!(place, "a partition is moved, to spread the load");
+            assignments.assign(place, owner);
+        }
     }
 
     fn members(&self) -> Vec<Member> {
@@ -303,98 +308,9 @@ impl Balance {
     }
 }
 
-/// What should move next, and to whom; `None` for the owner is the leader. Nothing when no move makes it more even. What
-/// somebody keeps where it is counts, and does not move.
-fn next_move(
-    owners: &[Option<Incarnation>],
-    members: &[Incarnation],
-    weight: impl Fn(usize) -> u64,
-    may_go: impl Fn(usize) -> bool,
-    is_kept: impl Fn(usize) -> bool,
-) -> Option<(usize, Option<Incarnation>)> {
-    let of = |who: Option<Incarnation>| {
-        owners.iter().enumerate().filter(move |(_, owner)| **owner == who).map(|(place, _)| place)
-    };
-    // The leader counts as half a partition more.
-    let load = |who: Option<Incarnation>| {
-        of(who).map(&weight).sum::<u64>() + if who.is_none() { PARTITION_WEIGHT / 2 } else { 0 }
-    };
-    let everybody = || members.iter().copied().map(Some).chain([None]);
-    let emptiest = everybody().min_by_key(|who| (load(*who), who.map(|who| who.0)))?;
-    let may_move = |place: &usize| !is_kept(*place) && (emptiest.is_none() || may_go(*place));
-    let fullest =
-        everybody().filter(|who| of(*who).any(|place| may_move(&place))).max_by_key(|who| load(*who))?;
-    let (before, least) = (load(fullest), load(emptiest));
-    // What the fuller one of the two has then.
-    let after = |place: usize| (before - weight(place)).max(least + weight(place));
-    let pays = |place: &usize| after(*place) + weight(*place) / GAIN_MIN_ONE_IN < before;
-    let place = of(fullest).filter(may_move).filter(pays).min_by_key(|place| after(*place))?;
-    Some((place, emptiest))
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-
-    /// What each member has in the end, by these weights of partitions, the leader last.
-    fn settled_by(
-        weights: &[u64],
-        members: &[Incarnation],
-        may_go: impl Fn(usize) -> bool + Copy,
-    ) -> Vec<u64> {
-        let mut owners = vec![None; weights.len()];
-        // One that moves for its weight may move again for the others'.
-        for _ in 0..=weights.len().pow(2) {
-            match next_move(&owners, members, |place| weights[place], may_go, |_| false) {
-                Some((place, owner)) => owners[place] = owner,
-                None => {
-                    let of = |who| {
-                        owners
-                            .iter()
-                            .zip(weights)
-                            .filter(|(owner, _)| **owner == who)
-                            .map(|(_, weight)| weight)
-                            .sum()
-                    };
-                    return members.iter().map(|&member| of(Some(member))).chain([of(None)]).collect();
-                }
-            }
-        }
-        panic!("partitions move for ever: {owners:?}");
-    }
-
-    fn settled(count: usize, members: &[Incarnation], may_go: impl Fn(usize) -> bool + Copy) -> Vec<u64> {
-        let owned = settled_by(&vec![PARTITION_WEIGHT; count], members, may_go);
-        owned.into_iter().map(|weight| weight / PARTITION_WEIGHT).collect()
-    }
-
-    const SAME: fn(usize) -> u64 = |_| PARTITION_WEIGHT;
-
-    proptest! {
-        #[test]
-        fn everybody_gets_about_as_many_and_the_leader_not_more(count in 0..40_usize, others in 0..6_u128) {
-            let members: Vec<_> = (1..=others).map(Incarnation).collect();
-            let owned = settled(count, &members, |_| true);
-            let (least, most) = (owned.iter().min().unwrap(), owned.iter().max().unwrap());
-            prop_assert!(most - least <= 1, "{:?}", owned);
-            prop_assert_eq!(owned.last(), Some(least));
-        }
-
-        #[test]
-        fn nobody_has_much_more_to_write_than_others(
-            rates in proptest::collection::vec(0..20_000_u64, 1..40), others in 1..6_u128
-        ) {
-            let members: Vec<_> = (1..=others).map(Incarnation).collect();
-            let weights: Vec<_> = rates.iter().map(|rate| PARTITION_WEIGHT + rate).collect();
-            let heaviest = weights.iter().max().unwrap();
-            let owned = settled_by(&weights, &members, |_| true);
-            let (least, most) = (owned.iter().min().unwrap(), owned.iter().max().unwrap());
-            let apart = heaviest + heaviest / GAIN_MIN_ONE_IN + PARTITION_WEIGHT / 2;
-            prop_assert!(most - least <= apart, "{:?}", owned);
-        }
-    }
 
     #[test]
     fn what_goes_wrong_again_is_left_alone_for_longer_until_it_has_gone_well_for_long() {
@@ -427,20 +343,5 @@ mod tests {
         }
         rests.note_failures(&[], |_| 0, now);
         assert!(rests.failed.is_empty());
-    }
-
-    #[test]
-    fn what_has_to_stay_stays_with_the_leader() {
-        let members = [Incarnation(1)];
-        assert_eq!(settled(4, &members, |place| place > 2), [1, 3]);
-        assert_eq!(next_move(&[None; 3], &members, SAME, |_| false, |_| false), None);
-    }
-
-    #[test]
-    fn a_member_that_comes_gets_its_share_from_the_fullest() {
-        let (a, b) = (Incarnation(1), Incarnation(2));
-        let owners = [Some(a), Some(a), Some(a), None, None];
-        assert_eq!(next_move(&owners, &[a, b], SAME, |_| true, |_| false), Some((0, Some(b))));
-        assert_eq!(next_move(&owners, &[a, b], SAME, |_| true, |place| place == 0), Some((1, Some(b))));
     }
 }

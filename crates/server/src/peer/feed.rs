@@ -28,7 +28,7 @@ const FED_MAX: usize = 8;
 const FEEDS_MAX: usize = 1024;
 /// Who was sent to so many others in vain is not sent to another one.
 const IN_VAIN_MAX: usize = 2;
-/// What an item weighs beside its batch.
+/// What an item weighs beside what is encoded in it.
 const ITEM_BYTES: usize = 64;
 
 /// All who follow this process.
@@ -205,7 +205,7 @@ impl Queue {
 }
 
 fn weight(item: &FollowResponse) -> usize {
-    ITEM_BYTES + item.batch.as_ref().map_or(0, bytes::Bytes::len)
+    ITEM_BYTES + item.batch.iter().chain(&item.owners).map(bytes::Bytes::len).sum::<usize>()
 }
 
 impl Feed {
@@ -318,6 +318,17 @@ mod tests {
         feeds.published(&batch(40, 1));
         assert!(quick.next().await.is_ok());
         assert_eq!(slow.next().await, Err(FeedEnd::FellBehind), "what would leave a gap is not sent");
+    }
+
+    #[tokio::test]
+    async fn who_owns_what_counts_towards_the_bound() {
+        let feeds = Arc::new(Feeds::default());
+        let mut slow = feed(&feeds, Subscriber::default());
+        let owners = Bytes::from(vec![0; FEED_BYTES_MAX / 2]);
+        (0..2).for_each(|_| {
+            feeds.hand(|| FollowResponse { owners: Some(owners.clone()), ..Default::default() })
+        });
+        assert_eq!(slow.next().await, Err(FeedEnd::FellBehind));
     }
 
     #[tokio::test]

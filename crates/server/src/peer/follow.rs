@@ -12,6 +12,7 @@ use std::time::Duration;
 use base::{Clock, Shutdown};
 use fleet::{LinkSettings, Member};
 use partition::{Applied, Leader, ReadFailure, Replica, Store, Through};
+use prost::Message;
 use proto::peer::FollowResponse;
 use proto::spliced::FollowResponse as Passed;
 use thiserror::Error;
@@ -128,7 +129,7 @@ impl Following {
                 }
                 continue;
             };
-            let (mut begun, term) = (None, connection.peer.term);
+            let (mut begun, term, asked_at) = (None, connection.peer.term, self.clock.now());
             // Not both: the leader sends to whoever names a few itself, for as long as that stream lasts.
             let late_alone = late.iter().filter(|_| in_vain.is_empty());
             let avoided: Vec<String> = in_vain.iter().chain(late_alone).cloned().collect();
@@ -168,7 +169,9 @@ impl Following {
                     was_passed_on = true;
                 }
             }
-            self.clock.sleep_until(self.clock.now() + again_after).await;
+            // One that is about to lead has let it wait already.
+            let since = if begun.is_some() { self.clock.now() } else { asked_at };
+            self.clock.sleep_until(since + again_after).await;
             again_after = (again_after * 2).min(AGAIN_AFTER_MAX);
         }
     }
@@ -247,7 +250,7 @@ impl Following {
         let FollowResponse { batch, compacted, published, owners, follow_instead: _ } = item;
         if let Some(owners) = owners {
             let count = self.owners.heard(owners.clone());
-            self.feeds.hand(|| Passed { owners: Some(owners), ..Passed::default() });
+            self.feeds.hand(|| Passed { owners: Some(owners.encode_to_vec().into()), ..Passed::default() });
             // What goes to the wrong one meanwhile is sent away there.
             if let Err(error) = self.store.keys.look_for_partitions(count).await {
                 debug!(%error, "the partitions cannot be looked up");
@@ -314,13 +317,11 @@ impl Following {
         let mut leader = self.store.leader();
         let is_later = |leader: &Option<Leader>| leader.as_ref().is_some_and(|leader| leader.epoch.0 > term);
         let turn = self.rank.load(Ordering::Relaxed).min(LOOK_TURNS_MAX);
-        self.clock.sleep_until(self.clock.now() + LOOK_TURN * turn).await;
-        for _ in 0..LOOKS_MAX {
-            self.store.look_now();
+        for pause in std::iter::once(LOOK_TURN * turn).chain((1..LOOKS_MAX).map(|_| LOOK_PAUSE)) {
             tokio::select! {
                 biased;
                 _ = leader.wait_for(is_later) => return,
-                () = self.clock.sleep_until(self.clock.now() + LOOK_PAUSE) => {}
+                () = self.clock.sleep_until(self.clock.now() + pause) => self.store.look_now(),
             }
         }
     }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::Shutdown;
+use bytes::Bytes;
 use fleet::{LinkSettings, Member};
 use layout::log::PartitionId;
 use layout::map::PARTITIONS_MAX;
 use parking_lot::Mutex;
+use prost::Message;
 use proto::peer as wire;
 use tokio::sync::watch;
 
@@ -114,8 +116,14 @@ impl Owners {
         count
     }
 
-    /// What is known, for another member.
-    pub(crate) fn to_wire(&self) -> wire::Owners {
+    /// Completes when something else is known than `known`, or the same was said again. Cancel-safe.
+    pub(crate) async fn other_than(&self, known: &Table) {
+        // The sender is here.
+        let _ = self.table.subscribe().wait_for(|table| !Arc::ptr_eq(table, known)).await;
+    }
+
+    /// What is known, for other members: an encoded `orlop.peer.v1.Owners`.
+    pub(crate) fn encoded(&self) -> Bytes {
         let table = self.table();
         let owner = |(place, owner): (usize, &Option<Member>)| {
             let member = Some(member_to_wire(owner.clone()?));
@@ -123,5 +131,7 @@ impl Owners {
         };
         let owners = table.iter().enumerate().filter_map(owner).collect();
         wire::Owners { owners, partitions: u32::try_from(table.len()).unwrap_or(u32::MAX) }
+            .encode_to_vec()
+            .into()
     }
 }

@@ -36,6 +36,9 @@ use crate::backend::Backend;
 
 /// How long a member that is sent here waits for this one to follow somebody itself.
 const PASSING_ON_TIME_MAX: Duration = Duration::from_secs(1);
+/// How long a member waits for this one to lead. It has found its name in the log, which is written when a takeover begins: sent away,
+/// it would come back some time after its end.
+const ABOUT_TO_LEAD_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// The members' own service.
 #[derive(Clone)]
@@ -68,12 +71,16 @@ impl PeerService {
         }
     }
 
-    /// Refuses who serves another store, and everybody while this process does not lead.
-    fn check(&self, cluster_id: u64) -> Result<(), Status> {
+    /// Refuses who serves another store, and everybody unless this process leads, now or in a moment.
+    async fn check(&self, cluster_id: u64) -> Result<(), Status> {
         self.check_cluster(cluster_id)?;
-        match *self.backend.store.leading().borrow() {
-            true => Ok(()),
-            false => Err(status_of(&answers::not_leading())),
+        let Backend { store, clock, stopping, .. } = self.backend.as_ref();
+        let mut leading = store.leading();
+        let in_vain = async { stopping.or(clock.sleep_until(clock.now() + ABOUT_TO_LEAD_TIME_MAX)).await };
+        tokio::select! {
+            biased;
+            Ok(_) = leading.wait_for(|leads| *leads) => Ok(()),
+            _ = in_vain => Err(status_of(&answers::not_leading())),
         }
     }
 
@@ -142,7 +149,7 @@ impl Peer for PeerService {
     }
 
     async fn confirm(&self, request: Request<ConfirmRequest>) -> Result<Response<ConfirmResponse>, Status> {
-        self.check(request.into_inner().cluster_id)?;
+        self.check(request.into_inner().cluster_id).await?;
         let Backend { store, .. } = self.backend.as_ref();
         // After the question came, and before the look at the revision.
         store.keys.confirm().await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -167,7 +174,7 @@ impl Peer for PeerService {
         let FollowRequest { cluster_id, name, follower, passed_on, in_vain } = request.into_inner();
         match passed_on {
             true => self.passes_on(cluster_id).await?,
-            false => self.check(cluster_id)?,
+            false => self.check(cluster_id).await?,
         }
         let by = Subscriber { member: follower.map(member_from_wire), passed_on, in_vain };
         let feed = match self.peers.feeds.subscribe(by) {
@@ -185,7 +192,7 @@ impl Peer for PeerService {
         };
         // Asked after the feed has begun: between the two nothing is missing.
         let published = Some(self.backend.store.keys.published().get());
-        let owners = Some(self.peers.owners.to_wire());
+        let owners = Some(self.peers.owners.encoded());
         let first = FollowResponse { published, owners, ..FollowResponse::default() };
         info!(member = name, passed_on, "a member follows");
         Ok(Response::new(stream::iter([Ok(first)]).chain(items_of(feed, name)).boxed()))
@@ -201,7 +208,7 @@ impl Peer for PeerService {
         let hello = said.message().await?.and_then(|first| first.hello);
         let Hello { cluster_id, member } =
             hello.ok_or_else(|| Status::invalid_argument("the first message has to say who speaks"))?;
-        self.check(cluster_id)?;
+        self.check(cluster_id).await?;
         let member = member_from_wire(member.unwrap_or_default());
         info!(member = member.name, "a member can own partitions");
         let (to_member, mut from_here) = mpsc::unbounded_channel();

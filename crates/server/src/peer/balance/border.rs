@@ -6,9 +6,21 @@ use model::Key;
 /// Each side gets at least one in so many of the changes, or the split would help little.
 const SHARE_MIN_ONE_IN: usize = 4;
 
+/// As [`border`], of keys in the order in which they were changed: none unless both sides were written early and late. Keys that
+/// ascend, as counters and times do, would all go to the new partition, and then to the next one.
+pub(super) fn lasting_border(changed: &[Bytes]) -> Option<Key> {
+    let border = border(changed.to_vec())?;
+    let has_both_sides = |some: &[Bytes]| {
+        let below = some.iter().filter(|key| *key < border.bytes()).count();
+        below.min(some.len() - below) * 2 * SHARE_MIN_ONE_IN >= some.len()
+    };
+    let (one_half, other_half) = changed.split_at(changed.len() / 2);
+    (has_both_sides(one_half) && has_both_sides(other_half)).then_some(border)
+}
+
 /// The key before which to split a partition in which these keys were changed, each as often as it is there: so that both sides
 /// get a fair share, and between two resources or namespaces where that is possible. None where nearly all is one key.
-pub(super) fn border(mut changed: Vec<Bytes>) -> Option<Key> {
+fn border(mut changed: Vec<Bytes>) -> Option<Key> {
     changed.sort_unstable();
     let count = changed.len();
     let is_fair = |below: usize| below.min(count - below) * SHARE_MIN_ONE_IN >= count;
@@ -69,6 +81,15 @@ mod tests {
         assert_eq!(border_of(&[]), None);
         assert_eq!(border_of(&[("/a", 100)]), None);
         assert_eq!(border_of(&[("/a", 1), ("/b", 100), ("/c", 1)]), None);
+    }
+
+    #[test]
+    fn where_keys_only_ascend_none_lasts() {
+        let keys = |number: fn(usize) -> usize| {
+            (0..1000).map(|at| format!("/{:04}", number(at)).into()).collect::<Vec<_>>()
+        };
+        assert_eq!(lasting_border(&keys(|at| at)), None);
+        assert_eq!(lasting_border(&keys(|at| at % 100)), Key::new("/0050").ok());
     }
 
     proptest! {

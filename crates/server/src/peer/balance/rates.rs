@@ -1,8 +1,11 @@
+use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What was written so long ago counts for about a third of what is written now: long enough that partitions do not move, nor
-/// are split, for a burst.
+/// What was written so long ago counts for about a third of what is written now: long enough that partitions do not move
+/// with every second's chance.
 const MEMORY: Duration = Duration::from_secs(10);
+/// A rate has lasted when it was seen at three quarters of so many looks: a burst that is high enough lifts any average.
+const LOOKS_KEPT: usize = 20;
 
 /// How much is written to each partition, by its place.
 #[derive(Debug, Default)]
@@ -11,10 +14,18 @@ pub(super) struct Rates {
     partitions: Vec<Rate>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Rate {
     changes: u64,
     per_sec: f64,
+    /// What each of the last looks has seen.
+    seen: VecDeque<u64>,
+}
+
+impl Rate {
+    fn has_lasted_above(&self, per_sec: u64) -> bool {
+        4 * self.seen.iter().filter(|seen| **seen > per_sec).count() >= 3 * LOOKS_KEPT
+    }
 }
 
 impl Rates {
@@ -26,11 +37,13 @@ impl Rates {
         for (place, changes) in changes.enumerate() {
             match self.partitions.get_mut(place) {
                 // A new one, or the first look.
-                None => self.partitions.push(Rate { changes, per_sec: 0.0 }),
+                None => self.partitions.push(Rate { changes, per_sec: 0.0, seen: VecDeque::new() }),
                 Some(rate) if passed > 0.0 => {
                     let now_per_sec = changes.saturating_sub(rate.changes) as f64 / passed;
                     rate.per_sec += (now_per_sec - rate.per_sec) * share_of_now;
                     rate.changes = changes;
+                    rate.seen.truncate(LOOKS_KEPT - 1);
+                    rate.seen.push_front(now_per_sec as u64);
                 }
                 Some(_) => {}
             }
@@ -42,9 +55,10 @@ impl Rates {
         self.partitions.get(place).map_or(0, |rate| rate.per_sec as u64)
     }
 
-    /// Where more than that is written, and how much; the most first.
+    /// Where more than that has been written for a while, and how much; the most first.
     pub(super) fn above(&self, per_sec: u64) -> Vec<(usize, u64)> {
-        let all = (0..self.partitions.len()).map(|place| (place, self.per_sec(place)));
+        let lasting = self.partitions.iter().enumerate().filter(|(_, rate)| rate.has_lasted_above(per_sec));
+        let all = lasting.map(|(place, _)| (place, self.per_sec(place)));
         let mut above: Vec<_> = all.filter(|(_, rate)| *rate > per_sec).collect();
         above.sort_by_key(|(_, rate)| std::cmp::Reverse(*rate));
         above
@@ -84,10 +98,21 @@ mod tests {
     }
 
     #[test]
+    fn a_burst_is_never_above_however_high_it_is() {
+        let mut rates = Rates::default();
+        for half_secs in 0..100_u32 {
+            let changes = u64::from(half_secs.min(14)) * 50_000;
+            rates.observe(Duration::from_millis(500) * half_secs, [changes].into_iter());
+            assert_eq!(rates.above(5_000), []);
+        }
+    }
+
+    #[test]
     fn those_above_a_rate_come_with_the_highest_first() {
         let mut rates = Rates::default();
-        rates.observe(Duration::ZERO, [0, 0, 0].into_iter());
-        rates.observe(MEMORY * 10, [3_000, 100, 9_000].into_iter());
+        for secs in 0..100 {
+            rates.observe(Duration::from_secs(secs), [30, 1, 90].into_iter().map(|rate| rate * secs));
+        }
         let places: Vec<_> = rates.above(10).into_iter().map(|(place, _)| place).collect();
         assert_eq!(places, [2, 0]);
     }

@@ -1,4 +1,3 @@
-use std::sync::Arc;
 use std::time::Duration;
 
 use base::Clock;
@@ -35,24 +34,19 @@ impl<'a> Tries<'a> {
         self.pause = tokio::select! {
             biased;
             () = self.standing.another_than(leader) => AGAIN_AFTER,
-            () = self.other_owners() => AGAIN_AFTER,
+            () = self.owners.other_than(&self.known) => AGAIN_AFTER,
             () = self.standing.gives_up() => return Err(EtcdError::Unhealthy.into()),
             () = clock.sleep_until(clock.now() + self.pause) => (self.pause * 2).min(AGAIN_AFTER_LONGEST),
         };
         self.known = self.owners.table();
         Ok(())
     }
-
-    /// Looks for them as often as a call would be sent again that has not waited yet: that costs nobody else anything.
-    async fn other_owners(&self) {
-        while Arc::ptr_eq(&self.known, &self.owners.table()) {
-            self.clock.sleep_until(self.clock.now() + AGAIN_AFTER).await;
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use base::{ManualClock, Shutdown, Supervisor};
     use fleet::LinkSettings;
     use futures_util::FutureExt;
@@ -121,7 +115,6 @@ mod tests {
             assert!(again.as_mut().now_or_never().is_none());
             // As when the next leader says who owns what, even if that has not changed.
             follower.owners.set([None].into());
-            follower.clock.advance(AGAIN_AFTER);
             assert!(again.now_or_never().is_some());
         }
         assert_eq!(follower.wait(&mut tries), 20, "from then on as in the beginning");

@@ -1,0 +1,157 @@
+//! Which partitions should move, and to whom.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use layout::log::Incarnation;
+
+/// What a partition counts beside what is written to it, in writes per second: so much that partitions are spread by their
+/// number as long as little is written.
+pub(super) const PARTITION_WEIGHT: u64 = 1000;
+/// After a move the fuller of the two members must have less than before by one part in so many of what moved: rates change
+/// all the time.
+const GAIN_MIN_ONE_IN: u64 = 4;
+/// One partition in so many moves at a time, and one at least: nobody writes it meanwhile, but a new leader has all of them.
+const MOVING_ONE_IN: usize = 32;
+
+/// A member; `None` is the leader.
+type Owner = Option<Incarnation>;
+
+/// A partition, as far as it matters where it should be.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Partition {
+    pub(super) owner: Owner,
+    pub(super) weight: u64,
+    /// Whether others than the leader may get it now.
+    pub(super) may_go: bool,
+    /// Somebody wants it where it is: it counts, and does not move.
+    pub(super) is_kept: bool,
+}
+
+/// What should move now, each by its place. Nothing when no move makes it more even among `members` and the leader.
+pub(super) fn next_moves(mut partitions: Vec<Partition>, members: &[Incarnation]) -> Vec<(usize, Owner)> {
+    let count = partitions.len().div_ceil(MOVING_ONE_IN);
+    let next = || {
+        let (place, owner) = next_move(&partitions, members)?;
+        let moved = partitions.get_mut(place)?;
+        (moved.owner, moved.is_kept) = (owner, true);
+        Some((place, owner))
+    };
+    std::iter::from_fn(next).take(count).collect()
+}
+
+/// To the emptiest member, from the fullest one with which that pays: one that has a single hot partition keeps it.
+fn next_move(partitions: &[Partition], members: &[Incarnation]) -> Option<(usize, Owner)> {
+    let loads = loads(partitions, members);
+    let (&emptiest, &least) = loads.iter().min_by_key(|(_, load)| **load)?;
+    let emptiest = emptiest.map(Incarnation);
+    let paying = partitions.iter().enumerate().filter_map(|(place, partition)| {
+        let Partition { owner, weight, may_go, is_kept } = *partition;
+        let before = *loads.get(&owner.map(|owner| owner.0))?;
+        // What the fuller one of the two has then.
+        let after = (before - weight).max(least + weight);
+        let pays = after + weight / GAIN_MIN_ONE_IN < before;
+        (pays && !is_kept && (may_go || emptiest.is_none())).then_some((Reverse(before), after, place))
+    });
+    paying.min().map(|(.., place)| (place, emptiest))
+}
+
+/// What the partitions of each member weigh. The leader counts as half a partition more.
+fn loads(partitions: &[Partition], members: &[Incarnation]) -> BTreeMap<Option<u128>, u64> {
+    let others = members.iter().map(|member| (Some(member.0), 0));
+    let mut loads: BTreeMap<_, _> = others.chain([(None, PARTITION_WEIGHT / 2)]).collect();
+    for Partition { owner, weight, .. } in partitions {
+        loads.entry(owner.map(|owner| owner.0)).and_modify(|load| *load += weight);
+    }
+    loads
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const IDLE: Partition = Partition { owner: None, weight: PARTITION_WEIGHT, may_go: true, is_kept: false };
+
+    fn members(count: u128) -> Vec<Incarnation> {
+        (1..=count).map(Incarnation).collect()
+    }
+
+    /// Moves partitions until nothing moves any more. Answers what each member has then, the leader last, and how often something moved.
+    fn settle(partitions: &mut [Partition], members: &[Incarnation]) -> (Vec<u64>, usize) {
+        // One that moves for its weight may move again for the others'.
+        for times in 0..=2 * partitions.len().pow(2) {
+            let moves = next_moves(partitions.to_vec(), members);
+            if moves.is_empty() {
+                let of = |who| partitions.iter().filter(|of| of.owner == who).map(|of| of.weight).sum();
+                return (members.iter().copied().map(Some).chain([None]).map(of).collect(), times);
+            }
+            for (place, owner) in moves {
+                // From one member to another one by way of the leader, who decides anew.
+                partitions[place].owner = owner.filter(|_| partitions[place].owner.is_none());
+            }
+        }
+        panic!("partitions move for ever: {partitions:?}");
+    }
+
+    fn weighing(weights: impl IntoIterator<Item = u64>) -> Vec<Partition> {
+        weights.into_iter().map(|weight| Partition { weight, ..IDLE }).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn everybody_gets_about_as_many_and_the_leader_not_more(count in 0..100_usize, others in 0..6_u128) {
+            let mut partitions = vec![IDLE; count];
+            for members in [members(others), members(others + 1)] {
+                let (owned, _) = settle(&mut partitions, &members);
+                let (least, most) = (owned.iter().min().unwrap(), owned.iter().max().unwrap());
+                prop_assert!(most - least <= PARTITION_WEIGHT, "{:?}", owned);
+                prop_assert_eq!(owned.last(), Some(least));
+            }
+        }
+
+        #[test]
+        fn nobody_keeps_a_partition_of_which_the_emptiest_would_relieve_it(
+            rates in proptest::collection::vec(prop_oneof![0..100_u64, 0..20_000_u64], 1..100), others in 1..6_u128
+        ) {
+            let mut partitions = weighing(rates.iter().map(|rate| PARTITION_WEIGHT + rate));
+            for count in [others, others + 1] {
+                let (owned, _) = settle(&mut partitions, &members(count));
+                let least = owned.iter().min().unwrap();
+                for Partition { owner, weight, .. } in &partitions {
+                    let has = owned[usize::try_from(owner.map_or(count, |owner| owner.0 - 1)).unwrap()];
+                    let apart = weight + weight / GAIN_MIN_ONE_IN + PARTITION_WEIGHT / 2;
+                    prop_assert!(has - least <= apart, "{} in {:?}", weight, owned);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_hot_partition_that_has_a_member_for_itself_does_not_keep_the_others_where_they_are() {
+        let (owned, _) = settle(&mut weighing([5900, 1000, 1000, 1000, 1000, 1000]), &members(3));
+        assert_eq!(owned, [5900, 2000, 2000, 1000]);
+    }
+
+    #[test]
+    fn a_thousand_partitions_are_spread_in_as_many_turns_as_thirty() {
+        let turns = |count| settle(&mut vec![IDLE; count], &members(9)).1;
+        assert_eq!((turns(30), turns(1000)), (27, 29));
+    }
+
+    #[test]
+    fn what_has_to_stay_stays_with_the_leader() {
+        let stays = Partition { may_go: false, ..IDLE };
+        assert_eq!(settle(&mut [stays, stays, stays, IDLE], &members(1)).0, [1000, 3000]);
+    }
+
+    #[test]
+    fn a_member_that_comes_gets_its_share_from_the_fullest() {
+        let (of_first, second) = (Partition { owner: Some(Incarnation(1)), ..IDLE }, Some(Incarnation(2)));
+        let mut partitions = [of_first, of_first, of_first, IDLE, IDLE];
+        assert_eq!(next_move(&partitions, &members(2)), Some((0, second)));
+        partitions[0].is_kept = true;
+        assert_eq!(next_move(&partitions, &members(2)), Some((1, second)));
+    }
+}
