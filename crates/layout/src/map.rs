@@ -19,6 +19,8 @@ use crate::log::PartitionId;
 pub struct PartitionMap {
     /// In the order of their keys.
     partitions: Vec<Partition>,
+    /// Where each is among them, by its place.
+    positions: Vec<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,11 +54,18 @@ pub enum BadSplits {
 impl Default for PartitionMap {
     fn default() -> PartitionMap {
         let all = Partition { id: PartitionId::FIRST, start: Bytes::new(), parent: None };
-        PartitionMap { partitions: vec![all] }
+        PartitionMap::of(vec![all])
     }
 }
 
 impl PartitionMap {
+    /// Of partitions in the order of their keys.
+    fn of(partitions: Vec<Partition>) -> PartitionMap {
+        let mut positions: Vec<usize> = (0..partitions.len()).collect();
+        positions.sort_by_key(|&position| partitions.get(position).map(|partition| partition.id));
+        PartitionMap { partitions, positions }
+    }
+
     /// Partitions that are split before each of these keys, from the beginning.
     pub fn split_at(splits: &[Key]) -> Result<PartitionMap, BadSplits> {
         if splits.len() >= PARTITIONS_MAX {
@@ -71,7 +80,7 @@ impl PartitionMap {
         let starts = std::iter::once(Bytes::new()).chain(splits.iter().map(|key| key.bytes().clone()));
         let ids = (PartitionId::FIRST.0..).map(PartitionId);
         let partitions = ids.zip(starts).map(|(id, start)| Partition { id, start, parent: None });
-        Ok(PartitionMap { partitions: partitions.collect() })
+        Ok(PartitionMap::of(partitions.collect()))
     }
 
     /// These partitions, with the one that `key` belongs to split before it. `newest` is the newest revision of its log.
@@ -88,7 +97,7 @@ impl PartitionMap {
         let id = PartitionId::at(count);
         let mut partitions = self.partitions.clone();
         partitions.insert(position + 1, Partition { id, start: key.bytes().clone(), parent });
-        Ok(PartitionMap { partitions })
+        Ok(PartitionMap::of(partitions))
     }
 
     /// The partitions, in the order of their places.
@@ -124,14 +133,13 @@ impl PartitionMap {
 
     /// The place of the partition that the one at this place was split off, and the newest revision then.
     pub fn parent(&self, place: usize) -> Option<(usize, Revision)> {
-        let partition = self.partitions.iter().find(|partition| partition.id.place() == place)?;
+        let partition = self.partitions.get(*self.positions.get(place)?)?;
         partition.parent.map(|(parent, newest)| (parent.place(), newest))
     }
 
     /// The keys of the partition at this place; none where there is no partition.
     pub fn range(&self, place: usize) -> KeyRange {
-        let position = self.partitions.iter().position(|partition| partition.id.place() == place);
-        let Some(position) = position else { return KeyRange::below(Bytes::new()) };
+        let Some(&position) = self.positions.get(place) else { return KeyRange::below(Bytes::new()) };
         let start = self.partitions.get(position).and_then(|of| Key::new(of.start.clone()).ok());
         let end = self.partitions.get(position + 1).map(|of| of.start.clone());
         match (start, end) {
@@ -248,7 +256,7 @@ impl KeySpace {
                 partitions.push(Partition { id, start, parent });
             }
             reader.end()?;
-            let map = PartitionMap { partitions };
+            let map = PartitionMap::of(partitions);
             match map.partitions.first() {
                 Some(first) if !first.start.is_empty() => Err("it does not begin before every key"),
                 Some(_) if map.is_dense() => Ok(map),

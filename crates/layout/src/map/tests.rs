@@ -129,7 +129,7 @@ fn a_map_that_leaves_keys_or_numbers_out_is_damage() {
         vec![of(0, "", None), of(2, "a", None)],
         vec![of(1, "", None), of(2, "a", Some((2, 5)))],
     ] {
-        let map = PartitionMap { partitions };
+        let map = PartitionMap::of(partitions);
         assert!(space.decode_partitions(&space.encode_partitions(&map)).is_err(), "{map:?}");
     }
 }
