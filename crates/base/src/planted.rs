@@ -35,6 +35,8 @@ pub enum PlantedBug {
     TakenBackUnread,
     /// An owner puts keys on a lease without having asked the leader for it.
     LeaseUnasked,
+    /// A lease ends when no key is known to hang on it, though a batch is on its way that was begun before its revocation.
+    LeaseEndsAtOnce,
     /// A new leader does not look whether the one before it has split a partition meanwhile.
     SplitOverlooked,
     /// A partition that was split off is reclaimed before the log that tells of its keys' older versions.
@@ -47,7 +49,7 @@ pub enum PlantedBug {
 
 impl PlantedBug {
     /// Every bug.
-    pub const ALL: [PlantedBug; 18] = [
+    pub const ALL: [PlantedBug; 19] = [
         PlantedBug::AckBeforeFsync,
         PlantedBug::ProgressBeforeEvent,
         PlantedBug::SkippedSlot,
@@ -62,6 +64,7 @@ impl PlantedBug {
         PlantedBug::OwnerAnswersFirst,
         PlantedBug::TakenBackUnread,
         PlantedBug::LeaseUnasked,
+        PlantedBug::LeaseEndsAtOnce,
         PlantedBug::SplitOverlooked,
         PlantedBug::SplitUnsorted,
         PlantedBug::ReclaimsBeforeParent,
@@ -85,6 +88,7 @@ impl PlantedBug {
             PlantedBug::OwnerAnswersFirst => "owner-answers-first",
             PlantedBug::TakenBackUnread => "taken-back-unread",
             PlantedBug::LeaseUnasked => "lease-unasked",
+            PlantedBug::LeaseEndsAtOnce => "lease-ends-at-once",
             PlantedBug::SplitOverlooked => "split-overlooked",
             PlantedBug::SplitUnsorted => "split-unsorted",
             PlantedBug::ReclaimsBeforeParent => "reclaims-before-parent",

@@ -317,10 +317,14 @@ async fn open_store(
         cache_bytes_max: config.cache_bytes_max,
         leader_lease: leader_lease(config),
         batch: match config.engine {
-            EngineKind::Tikv => {
-                BatchLimits { changes_max: TIKV_CHANGES_MAX, bytes_max: TIKV_BATCH_BYTES_MAX }
+            EngineKind::Tikv => BatchLimits {
+                changes_max: TIKV_CHANGES_MAX,
+                bytes_max: TIKV_BATCH_BYTES_MAX,
+                spans_partitions: false,
+            },
+            EngineKind::Embedded | EngineKind::Memory => {
+                BatchLimits { spans_partitions: true, ..BatchLimits::default() }
             }
-            EngineKind::Embedded | EngineKind::Memory => BatchLimits::default(),
         },
         partitions: config.partitions.clone(),
         ..Settings::new(config.key_space.clone())

@@ -45,12 +45,9 @@ impl Attachments {
         keys.take_while(move |key| range.compare_to_end(key.as_slice()).is_lt())
     }
 
-    /// How many keys in `range` hang on `lease`.
-    pub(crate) fn count(&self, lease: LeaseId, range: &KeyRange) -> usize {
-        match self.keys.get(&lease) {
-            Some(keys) if *range == KeyRange::all() => keys.len(),
-            _ => self.within(lease, range).count(),
-        }
+    /// How many keys hang on `lease`.
+    pub(crate) fn count(&self, lease: LeaseId) -> usize {
+        self.keys.get(&lease).map_or(0, BTreeSet::len)
     }
 }
 
@@ -68,9 +65,7 @@ mod tests {
         assert_eq!(attachments.of(one).collect::<Vec<_>>(), [&a, &b]);
         attachments.moved(&a, one, two);
         attachments.moved(&b, one, LeaseId::NONE);
-        let all = KeyRange::all();
-        assert_eq!((attachments.count(one, &all), attachments.count(two, &all)), (0, 1));
-        assert_eq!(attachments.count(two, &KeyRange::from(&b)), 0);
+        assert_eq!((attachments.count(one), attachments.count(two)), (0, 1));
         attachments.moved(&a, two, LeaseId::NONE);
         assert!(attachments.keys.is_empty(), "nothing is left of leases without keys");
     }
@@ -85,11 +80,7 @@ mod tests {
         let check = |range: KeyRange, expected: &[&str]| {
             let expected: Vec<_> = expected.iter().map(|text| key(text)).collect();
             let found: Vec<_> = attachments.within(lease, &range).cloned().collect();
-            assert_eq!(
-                (found, attachments.count(lease, &range)),
-                (expected.clone(), expected.len()),
-                "{range:?}"
-            );
+            assert_eq!(found, expected, "{range:?}");
         };
         check(KeyRange::all(), &["b", "d", "f"]);
         check(KeyRange::below("d"), &["b"]);
@@ -101,6 +92,6 @@ mod tests {
         check(KeyRange::from(&key("g")), &[]);
         check(KeyRange::single(&key("d")), &["d"]);
         check(KeyRange::single(&key("c")), &[]);
-        assert_eq!(attachments.count(LeaseId(2), &KeyRange::below("z")), 0);
+        assert_eq!(attachments.within(LeaseId(2), &KeyRange::below("z")).count(), 0);
     }
 }

@@ -103,7 +103,8 @@ pub(crate) fn evaluate(txn: &Txn, present: Present<'_>) -> Result<Evaluation, No
     Ok(Evaluation { pending: run.pending, branch })
 }
 
-/// Deletes up to `count` of the keys in `range` that hang on `lease`, at one revision, and says how many are left then.
+/// Deletes up to `count` of the keys in `range` that hang on `lease`, at one revision, and says how many are left then at least:
+/// 0 only if none is.
 ///
 /// `attached` is how keys hang on leases in the published state, `pending` what changed since.
 pub(crate) fn delete_attached(
@@ -125,7 +126,9 @@ pub(crate) fn delete_attached(
     let since: BTreeSet<&Key> = since.map(|pending| &pending.change.key).collect();
     let candidates = attached.within(lease, range).chain(since);
     let keys: Vec<Key> = candidates.filter(|key| still_hangs(key)).take(count).cloned().collect();
-    let hanging = pending.iter().fold(attached.count(lease, range), |hanging, pending| {
+    // Not all of them: each step would walk over all that later ones delete, while nobody else can read or write.
+    let counted = attached.within(lease, range).take(count.saturating_add(pending.len() + 1)).count();
+    let hanging = pending.iter().fold(counted, |hanging, pending| {
         hanging + usize::from(pending.lease_after() == lease) - usize::from(pending.lease_before == lease)
     });
     let left = hanging - keys.len();

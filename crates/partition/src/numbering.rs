@@ -21,12 +21,15 @@ use crate::state::Shared;
 /// this many bytes, and one batch of each partition more. Then nobody gets numbers until that is settled. A second of writes at
 /// full speed.
 const UNSHOWN_BYTES_MAX: usize = 64 << 20;
+/// Batches that become visible at the same moment are published as one, up to so many bytes: each costs every server a message,
+/// and every watcher a response.
+const TOGETHER_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct Numbering {
     shared: Arc<Shared>,
     numbers: Mutex<State>,
-    /// There is less again that cannot be shown.
-    shown: Notify,
+    /// A batch is settled.
+    settled: Notify,
 }
 
 struct State {
@@ -48,7 +51,7 @@ struct Open {
     is_lent: bool,
     /// Its events, once it has happened. What came to nothing is not here any more.
     settled: Option<Vec<Arc<Event>>>,
-    /// What these events weigh, where they wait.
+    /// What these events weigh.
     bytes: usize,
 }
 
@@ -79,7 +82,7 @@ impl Numbering {
     pub(crate) fn new(shared: Arc<Shared>) -> Numbering {
         let last = shared.published();
         let state = State { last, open: VecDeque::new(), unshown_bytes: 0, takers: 0, newest_done_here: 0 };
-        Numbering { shared, numbers: Mutex::new(state), shown: Notify::new() }
+        Numbering { shared, numbers: Mutex::new(state), settled: Notify::new() }
     }
 
     /// The next `count` numbers, above all that anybody was told.
@@ -99,14 +102,26 @@ impl Numbering {
     }
 
     async fn give_out(&self, count: usize, is_lent: bool) -> Numbers {
+        self.until(|| self.take_now(count, is_lent)).await
+    }
+
+    /// Completes when all batches are settled that have numbers at the time of this call, not of the first poll. Cancel-safe.
+    pub(crate) fn all_settled(&self) -> impl Future<Output = ()> {
+        let last = self.numbers.lock().takers;
+        self.until(move || {
+            self.numbers.lock().open.front().is_none_or(|open| open.taker > last).then_some(())
+        })
+    }
+
+    /// What `look` finds, now or after some batch is settled.
+    async fn until<T>(&self, look: impl Fn() -> Option<T>) -> T {
         loop {
-            let mut shown = std::pin::pin!(self.shown.notified());
             // From now on no word is missed.
-            shown.as_mut().enable();
-            if let Some(numbers) = self.take_now(count, is_lent) {
-                return numbers;
+            let settled = self.settled.notified();
+            if let Some(found) = look() {
+                return found;
             }
-            shown.await;
+            settled.await;
         }
     }
 
@@ -133,9 +148,15 @@ impl Numbering {
         numbers.last = used;
     }
 
+    /// From now on reads wait for the batch. To be said before its keys leave their leases: a lease ends when it has none, and who
+    /// is told so must not read one.
+    pub(crate) fn is_durable(&self, numbers: &Numbers) {
+        self.shared.raise_newest(numbers.last);
+    }
+
     /// The batch is durable, with these events: what it has done becomes visible as soon as all below is settled.
     pub(crate) fn happened(&self, numbers: Numbers, events: Vec<Arc<Event>>) {
-        self.shared.raise_newest(numbers.last);
+        self.is_durable(&numbers);
         self.settle(&mut self.numbers.lock(), &numbers, events);
     }
 
@@ -144,8 +165,9 @@ impl Numbering {
         let Some(used) = events.last().map(|event| event.change.revision) else {
             return self.came_to_nothing(numbers);
         };
-        self.shared.adopt(&events);
         self.keep(&mut numbers, used);
+        self.is_durable(&numbers);
+        self.shared.adopt(&events);
         self.happened(numbers, events);
     }
 
@@ -172,11 +194,8 @@ impl Numbering {
             Some(place) if events.is_empty() => drop(state.open.remove(place)),
             Some(place) => {
                 let open = &mut state.open[place];
-                // The first one is shown at once.
-                if place > 0 {
-                    open.bytes = events.iter().map(|event| event.weight()).sum();
-                    state.unshown_bytes += open.bytes;
-                }
+                open.bytes = events.iter().map(|event| event.weight()).sum();
+                state.unshown_bytes += open.bytes;
                 if !open.is_lent {
                     state.newest_done_here = state.newest_done_here.max(open.taker);
                 }
@@ -185,9 +204,7 @@ impl Numbering {
             None => {}
         }
         self.advance(state);
-        if state.unshown_bytes <= UNSHOWN_BYTES_MAX {
-            self.shown.notify_waiters();
-        }
+        self.settled.notify_waiters();
     }
 
     /// Makes visible what nothing can come before any more. Under the lock of the numbers until all is published, so that
@@ -196,18 +213,30 @@ impl Numbering {
         if is_planted(PlantedBug::AheadOfOthers) {
             state.open.make_contiguous().sort_by_key(|open| open.settled.is_none());
         }
-        while let Some(Open { settled: Some(_), bytes, .. }) = state.open.front() {
-            state.unshown_bytes -= bytes;
-            let Some(events) = state.open.pop_front().and_then(|open| open.settled) else { break };
-            if let Some(revision) = events.last().map(|event| event.change.revision) {
-                let after = self.shared.published();
-                self.shared.publish(Arc::new(EventBatch { after, revision, events }), &[]);
-            }
+        while let Some((revision, events)) = state.take_visible() {
+            let after = self.shared.published();
+            self.shared.publish(Arc::new(EventBatch { after, revision, events }), &[]);
         }
     }
 }
 
 impl State {
+    /// The events of the lowest batches, if these have happened, and the revision with them.
+    fn take_visible(&mut self) -> Option<(Revision, Vec<Arc<Event>>)> {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        while let Some(Open { settled: Some(next), bytes: more, .. }) = self.open.front_mut() {
+            match events.is_empty() {
+                true => events = std::mem::take(next),
+                false if bytes + *more <= TOGETHER_BYTES_MAX => events.append(next),
+                false => break,
+            }
+            bytes += *more;
+            self.open.pop_front();
+        }
+        self.unshown_bytes -= bytes;
+        Some((events.last()?.change.revision, events))
+    }
+
     /// Whether this process itself has a batch on its way.
     fn has_own(&self) -> bool {
         self.open.iter().any(|open| !open.is_lent && open.settled.is_none())

@@ -76,12 +76,15 @@ pub struct BatchLimits {
     pub changes_max: usize,
     /// Transactions of about so many bytes share one. A larger one has its own.
     pub bytes_max: usize,
+    /// Transactions of different partitions share one as well, and are carried out one after the other. For an engine that has one
+    /// writer anyway; not where other processes own partitions, which would be fetched from them.
+    pub spans_partitions: bool,
 }
 
 impl Default for BatchLimits {
     /// Of an engine for which one large batch is no dearer than several.
     fn default() -> BatchLimits {
-        BatchLimits { changes_max: usize::MAX, bytes_max: BATCH_BYTES_MAX }
+        BatchLimits { changes_max: usize::MAX, bytes_max: BATCH_BYTES_MAX, spans_partitions: false }
     }
 }
 

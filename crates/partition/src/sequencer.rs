@@ -4,7 +4,8 @@
 //! with the load and cost nothing when there is none. One commit is in flight at a time.
 //!
 //! Each partition has one, for the transactions that touch no other. One more takes those that touch several: it holds
-//! the logs of all of them, in their order, while it evaluates and commits, and writes a slot of each.
+//! the logs of all of them, in their order, while it evaluates and commits, and writes a slot of each. Where batches span
+//! partitions ([`BatchLimits::spans_partitions`]) that one takes all transactions.
 
 mod reach;
 
@@ -81,7 +82,7 @@ pub(crate) struct Evaluated {
 pub struct Detached {
     /// How many keys were deleted now.
     pub deleted: usize,
-    /// How many still hang on it.
+    /// How many still hang on it. One partition counts only so far that this is 0 if and only if none does.
     pub left: usize,
 }
 
@@ -174,7 +175,7 @@ impl Sequencer {
 
     /// What is there, up to a batch: with at most about twice `changes_max` changes.
     fn gather(&self, first: Command, commands: &mut mpsc::Receiver<Command>) -> Vec<Command> {
-        let BatchLimits { changes_max, bytes_max } = self.shared.batch;
+        let BatchLimits { changes_max, bytes_max, .. } = self.shared.batch;
         // Where there is no limit, a range must not end the batch: those behind it would wait for a commit more.
         let of_range = if changes_max == usize::MAX { 1 } else { changes_max };
         let (mut weight_bytes, mut changes) = self.weigh(&first, of_range);
@@ -471,6 +472,9 @@ impl Sequencer {
         };
         let (events, moves) = self.events_of(round.pending);
         if !moves.is_empty() {
+            if let Source::Here { numbering, .. } = &self.source {
+                numbering.is_durable(&numbers);
+            }
             self.shared.state.write().attach(&moves);
         }
         // The leader publishes it as soon as it knows.
@@ -498,8 +502,11 @@ impl Sequencer {
         if self.reaches_all() {
             // As the logs tell them later: within a revision, partition by partition.
             self.shared.look_up(|map| {
-                let place = |event: &Arc<Event>| map.place_of(event.change.key.as_slice());
-                events.sort_by_key(|event| (event.change.revision, place(event)));
+                for of_revision in
+                    events.chunk_by_mut(|one, next| one.change.revision == next.change.revision)
+                {
+                    of_revision.sort_by_key(|event| map.place_of(event.change.key.as_slice()));
+                }
             });
         }
         (events, moves)

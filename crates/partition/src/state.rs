@@ -11,7 +11,7 @@ use engine::{Engine, Snapshot};
 use layout::KeySpace;
 use layout::log::{Incarnation, PartitionId};
 use layout::map::PartitionMap;
-use model::{Change, ChangeKind, Event, EventBatch, Key, LeaseId, Revision};
+use model::{Change, ChangeKind, Event, EventBatch, Key, KeyRange, LeaseId, RangeEnd, Revision};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tracing::Span;
@@ -309,6 +309,18 @@ impl Shared {
             }
         }
         moves
+    }
+
+    /// The places of the partitions in which keys hang on `lease`. Costs a look-up for each of these, however many keys there are.
+    pub(crate) fn places_of(&self, lease: LeaseId) -> Vec<usize> {
+        let State { attachments, .. } = &*self.state.read();
+        let Known { map, .. } = &*self.known.read();
+        let place_of = |key: &Key| map.place_of(key.as_slice());
+        let behind = |place: &usize| {
+            let RangeEnd::Before(end) = map.range(*place).end().clone() else { return None };
+            attachments.within(lease, &KeyRange::from(&Key::new(end).ok()?)).next().map(place_of)
+        };
+        std::iter::successors(attachments.of(lease).next().map(place_of), behind).collect()
     }
 
     /// Whether another process has changed something above `revision` in the partition at `place`, and it is in the index.

@@ -1,15 +1,15 @@
+mod leases;
+
 use std::future::Future;
 use std::pin::Pin as BoxedPin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base::Clock;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
 use model::{
-    Compare, CompareTarget, Event, Key, KeyRange, LeaseId, Op, PutValue, RangeOp, ReadRevision, Revision, Txn,
+    Compare, CompareTarget, Event, Key, KeyRange, Op, PutValue, RangeOp, ReadRevision, Revision, Txn,
 };
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -26,7 +26,7 @@ use crate::reader::View;
 use crate::role::{Confirmed, Role};
 use crate::rooms::Rooms;
 use crate::route::only_touched;
-use crate::sequencer::{Command, Detached, Evaluated, Reply};
+use crate::sequencer::{Command, Evaluated, Reply};
 use crate::splitting::{SplitFailure, Splitting};
 use crate::state::{Follower, PartitionLoad, Shared};
 use crate::traced::Traced;
@@ -39,11 +39,6 @@ pub(crate) const WAITING_BYTES_MAX: usize = 128 << 20;
 pub(crate) const ROOM_BYTES_PER_PERMIT: usize = 1 << 10;
 
 const ROOM_PERMITS: usize = WAITING_BYTES_MAX / ROOM_BYTES_PER_PERMIT;
-
-/// How often, and after which pause, a partition that changes hands is asked again to delete what hangs on a lease: for
-/// about as long as a change of hands may take.
-const DETACH_TRIES_MAX: usize = 120;
-const DETACH_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// What waits for the sequencers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,71 +240,6 @@ impl UserKeys {
             }
             Err(failure) => Err(failure.into()),
         }
-    }
-
-    /// Deletes keys that hang on `lease`, up to `count` in each partition, those at one revision, with ordinary delete events. All
-    /// partitions at once: one that cannot be written keeps its own keys, and no others.
-    pub async fn delete_attached(&self, lease: LeaseId, count: usize) -> Result<Detached, TxnFailure> {
-        if !self.role.leads() {
-            return Err(TxnFailure::Elsewhere);
-        }
-        let mut all = Detached { deleted: 0, left: 0 };
-        let mut place = 0;
-        loop {
-            let rest = (place..).map_while(|place| Some((place, self.commands.of_one.at(place)?)));
-            let rest: Vec<_> = rest.collect();
-            let detaching =
-                rest.iter().map(|(place, commands)| self.detach(*place, commands, (lease, count)));
-            for detached in join_all(detaching).await {
-                let Detached { deleted, left } = detached?;
-                all = Detached { deleted: all.deleted + deleted, left: all.left + left };
-            }
-            place += rest.len();
-            // One that was split meanwhile is followed by the new one.
-            if self.commands.of_one.at(place).is_none() {
-                return Ok(all);
-            }
-        }
-    }
-
-    /// Deletes attached keys of one partition, wherever that is: while it changes hands it is waited for.
-    async fn detach(
-        &self,
-        place: usize,
-        commands: &mpsc::Sender<Command>,
-        (lease, count): (LeaseId, usize),
-    ) -> Result<Detached, TxnFailure> {
-        let mut tries = 0;
-        loop {
-            let failure = match self.assignments.delete_attached(place, lease, count).await {
-                Some(Ok(detached)) => return Ok(detached),
-                // What it has deleted is not there the next time.
-                Some(Err(reason)) => TxnFailure::Undetermined(reason),
-                None => {
-                    let ask = |reply| Command::DeleteAttached(lease, count, reply);
-                    match self.ask(commands, ROOM_BYTES_PER_PERMIT, ask).await {
-                        Err(TxnFailure::Elsewhere) => TxnFailure::Elsewhere,
-                        done => return done,
-                    }
-                }
-            };
-            tries += 1;
-            if tries == DETACH_TRIES_MAX {
-                return Err(failure);
-            }
-            self.clock.sleep_until(self.clock.now() + DETACH_AGAIN_AFTER).await;
-        }
-    }
-
-    /// The keys that hang on `lease`, in order.
-    pub fn attached(&self, lease: LeaseId) -> Vec<Bytes> {
-        let state = self.shared.state.read();
-        state.attachments.of(lease).map(|key| key.bytes().clone()).collect()
-    }
-
-    /// How many keys hang on `lease`.
-    pub fn attached_count(&self, lease: LeaseId) -> usize {
-        self.shared.state.read().attachments.count(lease, &KeyRange::all())
     }
 
     /// A view of the state that `at` asks for: exact, and with everything that was acknowledged before the call, also by

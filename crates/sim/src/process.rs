@@ -102,6 +102,8 @@ impl Host {
             partitions: plan.partitions.clone(),
             ..Settings::new(space)
         };
+        // As with the embedded engine, in every second run of a process that is alone.
+        settings.batch.spans_partitions = plan.leader_lease.is_none() && plan.keys.len().is_multiple_of(2);
         if let Some(history_bytes_max) = plan.memory_bytes {
             // The cache holds all or nothing: what it would throw out goes by the machine's clock.
             settings = Settings { history_bytes_max, cache_bytes_max: 0, ..settings };

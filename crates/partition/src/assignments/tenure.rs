@@ -56,7 +56,9 @@ struct Open {
 /// How a tenure ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// The owner has given the partition back in order, or has gone and left nothing undone.
+    /// The owner has had the partition, and has given it back in order.
+    Released,
+    /// It has gone and left nothing undone, or was called back before it had it.
     Over,
     /// It has gone, and left something undone.
     Broken,
@@ -98,7 +100,7 @@ impl Assigned {
         if assignments.owner_of(self.place).is_some() {
             assignments.set_owner(self.place, None);
         }
-        match self.take_back(office, open).await {
+        match self.take_back(office, open, end).await {
             Ok(taken_back) => *log = taken_back,
             // Whoever leads next has it already: this process is about to end, and that in order.
             Err(failure) if office.opening.world.supervisor.shutdown().has_begun() => {
@@ -141,6 +143,9 @@ impl Assigned {
                     None => return End::Over,
                     // It was not called back and has not had it: it could not take it over.
                     Some(FromOwner::Released(_)) if waits && !is_recalled => return End::Failed,
+                    Some(FromOwner::Released(_)) if self.assignments.owner_of(self.place).is_some() => {
+                        return End::Released;
+                    }
                     Some(FromOwner::Released(_)) => return End::Over,
                     Some(FromOwner::Owns(_)) => {
                         self.assignments.set_owner(self.place, Some(self.owner));
@@ -243,7 +248,6 @@ impl Assigned {
     ) -> Result<Grant, String> {
         office.leadership.confirm().await.map_err(|error| error.to_string())?;
         let shared = &self.assignments.inner.shared;
-        let attachable = leases.into_iter().filter(|&lease| office.leases.is_attachable(lease)).collect();
         let (newest, compacted) = (shared.newest(), shared.compacted());
         let (mut taker, mut first) = (0, newest);
         if count > 0 {
@@ -251,19 +255,27 @@ impl Assigned {
             (taker, first) = (numbers.taker, numbers.first);
             open.numbers.insert(taker, (numbers, office.now()));
         }
+        // With the numbers in hand: a revocation that begins later waits for them.
+        let attachable = leases.into_iter().filter(|&lease| office.leases.is_attachable(lease)).collect();
         Ok(Grant { taker, first, newest, compacted, attachable, alarms: office.leases.alarms() })
     }
 
     /// Takes the log over again, and finds in it what the owner has not told: nothing of it can follow any more.
-    async fn take_back(&self, office: &Office, open: Open) -> Result<LogWriter, Failure> {
+    async fn take_back(&self, office: &Office, open: Open, end: End) -> Result<LogWriter, Failure> {
         let failed = |reason: String| Failure { task: "assignment", reason };
         let clock = &office.opening.world.clock;
+        let was_writing = !open.numbers.is_empty();
+        // One that has given it back in order has left no lock on its next slot.
+        let mut may_be_locked = was_writing || end != End::Released;
         let (taken, events) = loop {
             let tried = match self.next_epoch(office) {
                 None => return Err(failed("a partition has changed hands too often".to_owned())),
-                Some(epoch) => self.take_over(office, epoch).await,
+                Some(epoch) => self.take_over(office, epoch, may_be_locked).await,
             };
+            may_be_locked = true;
             let events = match &tried {
+                // Revisions are all that it could have written with.
+                Ok(_) if !was_writing => Ok(Vec::new()),
                 Ok(_) => self.events_after(open.slot).await.map_err(OpenFailure::from),
                 Err(failure) => Err(failure.clone()),
             };
@@ -286,7 +298,6 @@ impl Assigned {
         };
         let events = if is_planted(PlantedBug::TakenBackUnread) { Vec::new() } else { events };
         info!(partition = self.tenure.partition.0, "the leader has a partition again");
-        let was_writing = !open.numbers.is_empty();
         self.settle(office, open, &events);
         if was_writing {
             // A key that it has locked before its slot would hold up the next batch, and all behind that, for 3 to 20 s.
@@ -296,10 +307,17 @@ impl Assigned {
         Ok(self.pen(office, &taken))
     }
 
-    async fn take_over(&self, office: &Office, epoch: Epoch) -> Result<Taken, OpenFailure> {
+    async fn take_over(
+        &self,
+        office: &Office,
+        epoch: Epoch,
+        may_be_locked: bool,
+    ) -> Result<Taken, OpenFailure> {
         let (opening, partition) = (&office.opening, self.tenure.partition);
-        // What an owner that died has left on the next slot would be waited for.
-        opening.settle_log(partition).await?;
+        if may_be_locked {
+            // What an owner that died has left on the next slot would be waited for.
+            opening.settle_log(partition).await?;
+        }
         opening.take_over(partition, opening.owner(), epoch).await
     }
 

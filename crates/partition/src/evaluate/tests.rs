@@ -391,9 +391,9 @@ proptest! {
                 Step::DeleteAttached(lease, count) => {
                     let hanging = etcd.attached(lease).len();
                     let (deleted, left) = subject.delete_attached(lease, count);
-                    prop_assert_eq!((deleted, left), (hanging.min(count), hanging - hanging.min(count)));
+                    prop_assert_eq!((deleted, left > 0), (hanging.min(count), hanging > count));
                     etcd.follow(subject.pending.iter().rev().take(deleted).map(|pending| &pending.change.key));
-                    prop_assert_eq!(etcd.attached(lease).len(), left);
+                    prop_assert!(left <= etcd.attached(lease).len());
                 }
                 Step::End { durable: true } => {
                     subject.end(true);

@@ -90,7 +90,7 @@ impl Opening {
         }));
         let supervisor = self.world.supervisor.clone();
         let (of_several, across) = rooms::desk(&supervisor, "sequencer of several partitions");
-        let commands = Arc::new(Commands::new(of_several));
+        let commands = Arc::new(Commands::new(of_several, batch.spans_partitions));
         let again = SendAgain { commands: Arc::downgrade(&commands), supervisor: supervisor.clone() };
         let (to_system, changes) = mpsc::channel(QUEUE_CHANGES_MAX);
         let (leadership, role) = (self.leadership.clone(), self.role.clone());

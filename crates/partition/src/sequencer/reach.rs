@@ -50,14 +50,14 @@ impl Sequencer {
             self.refuse_what_is_away(&mut commands, logs);
         }
         loop {
-            let places = self.shared.look_up(|map| touched_by(&commands, map));
+            let (places, count) = self.shared.look_up(|map| (touched_by(&commands, map), map.count()));
             let mut held = Vec::with_capacity(places.len());
             // In their order, so that two who hold several never wait for each other.
             for log in places.iter().filter_map(|&place| logs.at(place)) {
                 held.push(log.hold(WantedFor::Several).await);
             }
             // One of them may have been split before it was held.
-            if self.shared.look_up(|map| touched_by(&commands, map)) == places {
+            if self.shared.look_up(PartitionMap::count) == count {
                 return Some((held, commands));
             }
         }

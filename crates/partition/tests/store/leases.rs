@@ -102,7 +102,7 @@ async fn keys_that_move_in_the_same_batch_are_counted_where_they_hang_then() {
         attach(&machine, "e", ONE),
     );
     assert!(moved.is_ok() && attached.is_ok() && detached.is_ok() && late.is_ok());
-    assert_eq!(gone, Ok(Detached { deleted: 2, left: 0 }), "c and d");
+    assert_eq!(gone, Ok(Detached { deleted: 2, left: 1 }), "c and d, and e came later");
     assert_eq!(machine.slots(crate::common::USER).await.len(), 6, "all in one batch");
     assert_eq!(machine.store.keys.attached(ONE), ["e"]);
     assert_eq!(machine.store.keys.attached(TWO), ["a"]);
@@ -111,7 +111,7 @@ async fn keys_that_move_in_the_same_batch_are_counted_where_they_hang_then() {
 
 /// How many batches delete the keys of eight leases that end at once and have so many each.
 async fn batches_of_eight_leases(keys_each: usize) -> usize {
-    let batch = BatchLimits { changes_max: 512, bytes_max: 32 << 10 };
+    let batch = BatchLimits { changes_max: 512, bytes_max: 32 << 10, ..BatchLimits::default() };
     let machine = Machine::start(Settings { batch, ..retentive() }).await;
     let leases = || (1..=8).map(LeaseId);
     for lease in leases() {
@@ -149,4 +149,21 @@ async fn a_put_on_its_way_when_its_leases_revocation_begins_is_deleted_with_the_
     assert_eq!(detached.unwrap(), Detached { deleted: 2, left: 0 });
     assert_eq!(attach(&machine, "c", ONE).await, Err(TxnFailure::LeaseNotFound));
     assert_eq!(machine.store.keys.key_count(), 0);
+}
+
+#[tokio::test]
+async fn a_lease_without_keys_waits_for_a_put_that_was_on_its_way() {
+    let machine = with_leases().await;
+    let hold = machine.engine.hold_next_commit();
+    let (attached, detached) = tokio::join!(attach(&machine, "a", ONE), async {
+        hold.reached().await;
+        machine.store.system.begin_revoke(ONE).await.unwrap();
+        let waited = machine.store.keys.delete_attached(ONE, 10).await;
+        hold.release();
+        waited
+    });
+    attached.unwrap();
+    // The clock of this machine makes every wait too long.
+    assert!(matches!(detached, Err(TxnFailure::Undetermined(_))), "{detached:?}");
+    assert_eq!(machine.store.keys.delete_attached(ONE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
 }

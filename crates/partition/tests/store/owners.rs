@@ -10,13 +10,14 @@ use engine::{Engine, MemoryEngine};
 use layout::log::{Epoch, Incarnation};
 use layout::map::PartitionMap;
 use layout::system::Alarm;
-use model::{EventBatch, Revision};
+use model::{EventBatch, LeaseId, LeaseTtl, Revision, Txn};
 use partition::{
-    Assignments, Before, FromOwner, Grant, Presence, Settings, Store, Tenure, ToOwner, TxnFailure, World,
+    Assignments, Before, Detached, FromOwner, Grant, Presence, Settings, Store, Tenure, ToOwner, TxnFailure,
+    World,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-use crate::common::{Machine, USER, delete, key, put, retentive, settle, space};
+use crate::common::{Machine, USER, delete, key, put, put_op, retentive, settle, space};
 use crate::settling::Noting;
 
 /// The leader's end of a line to an owner.
@@ -219,6 +220,45 @@ async fn an_owner_refuses_what_an_alarm_forbids_from_the_moment_on_that_it_is_ra
             system.clear(alarm).await.unwrap();
         }
         owner.txn(put("a", "3")).await.unwrap();
+    })
+    .await;
+}
+
+const LEASE: LeaseId = LeaseId(1);
+
+#[tokio::test]
+async fn a_lease_ends_only_after_what_an_owner_was_allowed_to_put_on_it() {
+    with_lent(async |lent| {
+        let (Store { system, keys, .. }, (owner, engine)) = (&lent.leader.0, &lent.owner);
+        system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+        let hold = engine.hold_next_commit();
+        let (attached, detached) = tokio::join!(owner.keys.txn(Txn::only(put_op("a", "x", LEASE))), async {
+            hold.reached().await;
+            system.begin_revoke(LEASE).await.unwrap();
+            let release = async {
+                settle().await;
+                hold.release();
+            };
+            tokio::join!(keys.delete_attached(LEASE, 10), release).0
+        });
+        attached.unwrap();
+        assert_eq!(detached, Ok(Detached { deleted: 0, left: 1 }));
+        assert_eq!(keys.delete_attached(LEASE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_owner_without_keys_of_a_lease_hears_nothing_of_its_end() {
+    let leader = leader_on(Arc::default()).await;
+    leader.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, hears| {
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        settle().await;
+        tokio::select! {
+            heard = hears.recv() => panic!("{heard:?}"),
+            detached = leader.keys.delete_attached(LEASE, 10) => assert_eq!(detached.unwrap().left, 0),
+        }
     })
     .await;
 }

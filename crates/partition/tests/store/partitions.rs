@@ -8,7 +8,7 @@ use layout::log::{Body, PartitionId};
 use layout::map::PartitionMap;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use parking_lot::Mutex;
-use partition::{Follower, NotConfirmed, ReadFailure, Settings, Through, TxnFailure, UserKeys};
+use partition::{BatchLimits, Follower, NotConfirmed, ReadFailure, Settings, Through, TxnFailure, UserKeys};
 
 use crate::common::{Machine, delete_op, deleted, forgetful, key, put, put_op, retentive, settle};
 
@@ -61,7 +61,7 @@ async fn a_write_is_answered_before_an_earlier_one_elsewhere_and_a_read_waits_fo
         });
         assert_eq!(first.get(), 2);
         assert_eq!(keys_at(&partition, ReadRevision::At(first)).await, (2, 1));
-        assert_eq!(*heard.0.lock(), [(1, 2, vec![2]), (2, 3, vec![3])]);
+        assert_eq!(*heard.0.lock(), [(1, 3, vec![2, 3])], "visible together, and told together");
     }
 }
 
@@ -206,6 +206,20 @@ async fn a_range_over_partitions_is_deleted_at_one_revision() {
 }
 
 #[tokio::test]
+async fn where_batches_span_partitions_each_has_its_changes_in_its_own_log() {
+    let batch = BatchLimits { spans_partitions: true, ..BatchLimits::default() };
+    let machine = Machine::start(halves(Settings { batch, ..retentive() })).await;
+    let written = tokio::join!(machine.put("z", "1"), machine.put("a", "1"), machine.put("y", "1"));
+    assert_eq!(<[_; 3]>::from(written).map(Revision::get), [2, 3, 4]);
+    for (place, changed) in [(0, vec![3]), (1, vec![2, 4])] {
+        let (_, record) = machine.slots(PartitionId::at(place)).await.pop().unwrap();
+        let Body::Changes(changes) = record.body else { panic!("{record:?}") };
+        let revisions: Vec<_> = changes.iter().map(|change| change.revision.get()).collect();
+        assert_eq!((revisions, record.revision.get()), (changed, 4), "of one batch");
+    }
+}
+
+#[tokio::test]
 async fn the_keys_of_a_lease_go_from_every_partition() {
     let machine = Machine::start(halves(retentive())).await;
     machine.store.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
@@ -231,13 +245,10 @@ async fn a_partition_that_cannot_be_written_keeps_no_leases_keys_in_others() {
     let is_gone = async || machine.objects().await.iter().any(|(name, _, deleted)| name == "z" && *deleted);
     tokio::join!(machine.put("a", "1"), async {
         hold.reached().await;
-        let (detached, ()) = tokio::join!(machine.store.keys.delete_attached(LEASE, 10), async {
-            while !is_gone().await {
-                settle().await;
-            }
-            hold.release();
-        });
-        assert_eq!(detached.unwrap().deleted, 1);
+        // The clock of this machine makes every wait too long.
+        let waited = machine.store.keys.delete_attached(LEASE, 10).await;
+        assert!(waited.is_err() && is_gone().await, "the lease itself stays for as long: {waited:?}");
+        hold.release();
     });
 }
 
