@@ -9,24 +9,29 @@
 //! A partition that was split off waits for those that it comes from: a key's older versions are named in their logs. Were its
 //! tombstone to go before them, a read of the engine would find the key alive again.
 
+mod plan;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Failure, PlantedBug, is_planted};
-use engine::{Batch, BatchClass, CommitError, Direction, KeySpan, Scan};
+use engine::{Batch, BatchClass, CommitError, Direction, KeySpan, Scan, Write};
 use layout::log::{Body, LogRecord, PartitionId, Slot};
 use layout::meta::Reclaimed;
-use model::{ChangeKind, Revision};
+use model::Revision;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::error::ReadFailure;
 use crate::events::reclaimed_of;
 use crate::state::Shared;
+use plan::{Part, Plan};
 
-/// One step deletes about this many records, in one engine batch beside the clients' batches.
-pub(crate) const DELETES_PER_STEP_MAX: usize = 1024;
-/// And reads at most this many slots for that.
+/// One engine batch deletes about this many records, beside the clients' batches.
+pub(crate) const DELETES_PER_BATCH_MAX: usize = 1024;
+/// So many partitions are reclaimed at a time: a compaction wakes all of them, and clients' batches wait behind theirs.
+pub(crate) const RECLAIMING_AT_ONCE_MAX: usize = 16;
+/// One step reads at most this many slots.
 pub(crate) const SLOTS_PER_STEP_MAX: usize = 256;
 /// And about this many bytes of them; a slot and the one behind it at least.
 pub(crate) const LOG_BYTES_PER_STEP_MAX: usize = 4 << 20;
@@ -44,6 +49,8 @@ pub(crate) struct Reclaimer {
     partition: PartitionId,
     clock: Arc<dyn Clock>,
     reclaimed: Reclaimed,
+    /// A slot behind that, of which only the record itself is left to be dealt with.
+    freed: Option<Slot>,
     lineage: Lineage,
     done: Arc<Done>,
 }
@@ -55,16 +62,6 @@ pub(crate) struct Lineage {
     pub(crate) ancestors: Vec<(PartitionId, Revision)>,
     /// How far the first of them is reclaimed.
     pub(crate) parent: Option<watch::Receiver<Option<Revision>>>,
-}
-
-/// What one step does.
-#[derive(Default)]
-struct Step {
-    deletes: Vec<bytes::Bytes>,
-    /// Everything in this slot and those before it is dealt with.
-    changes_through: Option<Slot>,
-    /// More can be done right away.
-    more: bool,
 }
 
 /// How a step went.
@@ -84,7 +81,7 @@ impl Reclaimer {
         lineage: Lineage,
         done: Arc<Done>,
     ) -> Reclaimer {
-        Reclaimer { shared, partition, clock, reclaimed, lineage, done }
+        Reclaimer { shared, partition, clock, reclaimed, freed: None, lineage, done }
     }
 
     /// Reclaims whenever the compacted revision has moved, until `compactions` closes.
@@ -131,37 +128,49 @@ impl Reclaimer {
         }
     }
 
+    /// Reads the next slots, and gives back what they have freed.
     async fn step(&mut self, compacted: Revision) -> Result<Stepped, ReadFailure> {
+        // Never closed.
+        let _turn = self.shared.reclaiming.clone().acquire_owned().await;
         // The compacted revision was moved before the pins are looked at: see `Pins`.
         let horizon = self.shared.pins.lowest().map_or(compacted, |pinned| pinned.next().min(compacted));
-        let step = self.plan(horizon).await?;
-        let at_the_end = if horizon < compacted { Stepped::HeldUp } else { Stepped::Done };
-        let Some(changes_through) = step.changes_through else { return Ok(at_the_end) };
-        if !is_planted(PlantedBug::ReclaimsBeforeParent) && !self.ancestors_are_done().await? {
+        let (slots, has_more) = self.slots().await?;
+        let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
+        let plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed);
+        drop(slots);
+        if !plan.parts.is_empty()
+            && !is_planted(PlantedBug::ReclaimsBeforeParent)
+            && !self.ancestors_are_done().await?
+        {
             return Ok(Stepped::HeldUp);
         }
-        let reclaimed = Reclaimed { changes_through, trimmed_through: changes_through };
-        let id = self.partition;
-        let mut batch =
-            Batch { writes: Vec::with_capacity(step.deletes.len() + 1), class: BatchClass::Reclaim };
-        let space = &self.shared.space;
-        batch.put(space.reclaimed_key(id), space.encode_reclaimed(id, reclaimed));
-        for key in step.deletes {
-            batch.delete(key);
+        for part in plan.parts {
+            self.commit(part).await?;
         }
-        debug!(
-            partition = id.0,
-            slot = reclaimed.changes_through.0,
-            records = batch.writes.len(),
-            "reclaiming"
-        );
+        self.freed = plan.freed.or(self.freed);
+        Ok(match has_more && plan.freed.is_some() {
+            true => Stepped::More,
+            false if horizon < compacted => Stepped::HeldUp,
+            false => Stepped::Done,
+        })
+    }
+
+    async fn commit(&mut self, Part { deletes, through }: Part) -> Result<(), ReadFailure> {
+        let (space, id) = (&self.shared.space, self.partition);
+        let reclaimed = through.map(|slot| Reclaimed { changes_through: slot, trimmed_through: slot });
+        let mut batch = Batch { writes: Vec::with_capacity(deletes.len() + 1), class: BatchClass::Reclaim };
+        if let Some(reclaimed) = reclaimed {
+            batch.put(space.reclaimed_key(id), space.encode_reclaimed(id, reclaimed));
+        }
+        debug!(partition = id.0, slot = through.map(|slot| slot.0), records = deletes.len(), "reclaiming");
+        batch.writes.extend(deletes.into_iter().map(Write::Delete));
         match self.shared.engine.commit(batch).await {
             Ok(()) => {
-                self.reclaimed = reclaimed;
-                Ok(if step.more { Stepped::More } else { at_the_end })
+                self.reclaimed = reclaimed.unwrap_or(self.reclaimed);
+                Ok(())
             }
-            // The same step may be done again: what it deletes never comes back to life.
             Err(CommitError::Closed(reason)) => Err(ReadFailure::Closed(reason)),
+            // It may be done again: what it deletes never comes back to life.
             Err(error) => Err(ReadFailure::Unavailable(error.to_string())),
         }
     }
@@ -207,29 +216,6 @@ impl Reclaimer {
         Ok(true)
     }
 
-    /// What the next step deletes: in order, slot by slot, stopping at the first change that is not below
-    /// `horizon`.
-    async fn plan(&self, horizon: Revision) -> Result<Step, ReadFailure> {
-        let (records, more) = self.slots().await?;
-        let mut step = Step { more, ..Step::default() };
-        // The newest slot of the page stays: it may be the newest of the log, or lie right before a takeover.
-        let mut next_bodies = records.iter().skip(1).map(|(_, next)| &next.body);
-        for (slot, record) in &records {
-            if step.deletes.len() >= DELETES_PER_STEP_MAX {
-                step.more = true;
-                break;
-            }
-            let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
-            if record.revision >= spared {
-                step.more = false;
-                break;
-            }
-            let Some(next_body) = next_bodies.next() else { break };
-            self.plan_slot(*slot, record, next_body, &mut step);
-        }
-        Ok(step)
-    }
-
     /// The next slots, and whether there are more behind them.
     async fn slots(&self) -> Result<(Vec<(Slot, LogRecord)>, bool), ReadFailure> {
         let space = &self.shared.space;
@@ -256,26 +242,5 @@ impl Reclaimer {
             rest = page.next;
         }
         Ok((slots, rest.is_some()))
-    }
-
-    fn plan_slot(&self, slot: Slot, record: &LogRecord, next_body: &Body, step: &mut Step) {
-        let space = &self.shared.space;
-        if let Body::Changes(changes) = &record.body {
-            for change in changes {
-                let key = change.key.as_slice();
-                if !change.previous.is_none() {
-                    step.deletes.push(space.object_key(key, change.previous));
-                }
-                if change.kind == ChangeKind::Delete {
-                    step.deletes.push(space.object_key(key, change.revision));
-                }
-            }
-        }
-        step.changes_through = Some(slot);
-        // A filler stays too: behind it, the batch whose place it took may still be on its way.
-        let stays = matches!(record.body, Body::Takeover | Body::Filler) || *next_body == Body::Takeover;
-        if !stays {
-            step.deletes.push(space.log_key(self.partition, slot));
-        }
     }
 }

@@ -8,7 +8,7 @@ use model::Revision;
 
 use crate::error::ReadFailure;
 use crate::events::reclaimed_of;
-use crate::reclaim::{DELETES_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
+use crate::reclaim::{DELETES_PER_BATCH_MAX, LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
 use crate::state::Shared;
 
 impl Shared {
@@ -58,7 +58,7 @@ impl Shared {
 
     async fn delete_all(&self, mut deletes: Vec<Write>) -> Result<(), ReadFailure> {
         while !deletes.is_empty() {
-            let rest = deletes.split_off(deletes.len().min(DELETES_PER_STEP_MAX));
+            let rest = deletes.split_off(deletes.len().min(DELETES_PER_BATCH_MAX));
             let batch = Batch { writes: std::mem::replace(&mut deletes, rest), class: BatchClass::Reclaim };
             match self.engine.commit(batch).await {
                 Ok(()) => {}

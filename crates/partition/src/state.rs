@@ -13,7 +13,7 @@ use layout::log::{Incarnation, PartitionId};
 use layout::map::PartitionMap;
 use model::{Change, ChangeKind, Event, EventBatch, Key, KeyRange, LeaseId, RangeEnd, Revision};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tracing::Span;
 
 use crate::attachments::Attachments;
@@ -25,6 +25,7 @@ use crate::index::Index;
 use crate::open::BatchLimits;
 use crate::pins::{Pin, Pins};
 use crate::previous::PreviousVersions;
+use crate::reclaim::RECLAIMING_AT_ONCE_MAX;
 use crate::values::Values;
 use rests::Rests;
 
@@ -56,6 +57,8 @@ pub(crate) struct Shared {
     pub(crate) pins: Arc<Pins>,
     pub(crate) previous: PreviousVersions,
     pub(crate) rests: Rests,
+    /// A permit for each partition that is being reclaimed.
+    pub(crate) reclaiming: Arc<Semaphore>,
     /// Locked for the evaluation of one transaction, for the publication of one batch, or for one page of a read.
     pub(crate) state: RwLock<State>,
     /// The highest published revision; moves under the lock of `state`.
@@ -178,6 +181,7 @@ impl Shared {
             pins: Arc::default(),
             previous: PreviousVersions::default(),
             rests: Rests::default(),
+            reclaiming: Arc::new(Semaphore::new(RECLAIMING_AT_ONCE_MAX)),
             state: RwLock::new(state),
             published: watch::Sender::new(published),
             newest: AtomicI64::new(published.get()),

@@ -78,6 +78,12 @@ impl Machine {
         Machine::process(engine, random, settings).await
     }
 
+    pub async fn on_engine(engine: Arc<dyn Engine>, settings: Settings) -> Machine {
+        Machine::process(Arc::new(FaultEngine::new(engine)), Arc::new(SeededRandom::new(1)), settings)
+            .await
+            .unwrap()
+    }
+
     /// A process with names of its own, on an engine whose faults the test has set up.
     pub async fn with(engine: Arc<FaultEngine>, seed: u64) -> Machine {
         Machine::process(engine, Arc::new(SeededRandom::new(seed)), retentive()).await.unwrap()

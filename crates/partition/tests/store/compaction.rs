@@ -1,16 +1,20 @@
 //! Compaction gives back exactly what nobody needs any more, whatever happens meanwhile.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::fault::CommitFault;
+use futures_util::FutureExt;
 use layout::log::Slot;
-use model::{KeyRange, LeaseId, Op, RangeOp, ReadRevision, Revision, Txn};
-use partition::{OpOutcome, ReadFailure};
+use layout::map::PartitionMap;
+use model::{DeleteOp, KeyRange, LeaseId, Op, RangeOp, ReadRevision, Revision, Txn};
+use partition::{OpOutcome, ReadFailure, Settings};
 use proptest::prelude::*;
 
-use crate::common::{Machine, USER, forgetful, put_op, settle};
+use crate::common::{Machine, USER, forgetful, key, put_op, settle};
 use crate::model::{History, Write, decode};
+use crate::settling::Noting;
 
 /// Puts and deletes keys, each at a revision and in a slot of its own.
 async fn write(machine: &Machine, history: &mut History, writes: &[(u8, bool)]) {
@@ -139,6 +143,92 @@ async fn slots_go_with_their_changes_but_for_takeovers_and_the_slots_before_them
     machine.compact(31).await;
     let newest = machine.slots(USER).await.last().unwrap().0;
     assert_eq!(newest, Slot(35), "the newest slot stays whatever is compacted");
+}
+
+async fn put_many(machine: &Machine, count: usize) {
+    let puts = (0..count).map(|number| put_op(&format!("k{number}"), "x", LeaseId::NONE));
+    machine.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap();
+}
+
+async fn delete_many(machine: &Machine) {
+    let range = KeyRange::between(&key("k"), "l");
+    machine.txn(Txn::only(Op::Delete(DeleteOp { range, return_previous: false }))).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_log_is_read_once_and_no_batch_is_large_however_much_a_slot_has_freed() {
+    let engine = Arc::new(Noting::default());
+    let machine = Machine::on_engine(engine.clone(), forgetful()).await;
+    for count in [1000; 20].into_iter().chain([5000]) {
+        put_many(&machine, count).await;
+    }
+    delete_many(&machine).await;
+    let newest = machine.put("other", "x").await;
+    engine.batches_and_snapshots();
+    machine.compact(newest.get()).await;
+    let (batches, snapshots) = engine.batches_and_snapshots();
+    assert!(batches.iter().all(|records| *records <= 1026), "{batches:?}");
+    assert_eq!((snapshots, machine.objects().await.len()), (1, 1));
+}
+
+#[tokio::test]
+async fn a_crash_within_a_slot_that_has_freed_much_raises_no_key_from_the_dead() {
+    let machine = Machine::start(forgetful()).await;
+    for _ in 0..2 {
+        put_many(&machine, 1500).await;
+    }
+    delete_many(&machine).await;
+    let compacted = machine.put("other", "x").await;
+    machine.put("other", "y").await;
+    let mut hold = machine.engine.hold_next_commit();
+    let (compaction, ()) = tokio::join!(machine.store.system.compact(compacted), async {
+        // The compaction, and each of its batches: what a process finds that is started before it.
+        for batch in 0..6 {
+            hold.reached().await;
+            let (other, _) = machine.follower(batch + 2).await;
+            other.store.replica().catch_up(partition::Through::Published(compacted.next())).await.unwrap();
+            let view = other.store.keys.serializable_view(ReadRevision::At(compacted)).await.unwrap();
+            assert_eq!(view.count(&KeyRange::all()).await.unwrap(), 1, "before batch {batch}");
+            let next = machine.engine.hold_next_commit();
+            std::mem::replace(&mut hold, next).release();
+        }
+    });
+    compaction.unwrap();
+}
+
+#[tokio::test]
+async fn the_last_batch_of_a_partition_that_is_written_no_more_frees_what_it_replaced() {
+    let partitions = PartitionMap::split_at(&[key("m")]).unwrap();
+    let engine = Arc::new(Noting::default());
+    let machine = Machine::on_engine(engine.clone(), Settings { partitions, ..forgetful() }).await;
+    put_many(&machine, 10).await;
+    delete_many(&machine).await;
+    machine.compact(machine.put("y", "1").await.get()).await;
+    assert_eq!(machine.objects().await, [("y".to_owned(), 4, false)]);
+    assert_eq!(machine.slots(USER).await.last().unwrap().1.revision.get(), 3, "its slot stays");
+    let newest = machine.put("z", "1").await;
+    engine.batches_and_snapshots();
+    machine.compact(newest.get()).await;
+    assert_eq!(engine.batches_and_snapshots().0.len(), 2, "the compaction, and the other partition");
+}
+
+#[tokio::test]
+async fn of_many_partitions_a_few_are_reclaimed_at_a_time() {
+    let splits: Vec<_> = (1..40).map(|number| key(&format!("{number:02}"))).collect();
+    let partitions = PartitionMap::split_at(&splits).unwrap();
+    let machine = Machine::start(Settings { partitions, ..forgetful() }).await;
+    let newest = machine.put("a", "1").await;
+    let compaction = machine.engine.hold_next_commit();
+    let (compacted, holds) = tokio::join!(machine.store.system.compact(newest), async {
+        compaction.reached().await;
+        let holds: Vec<_> = (0..40).map(|_| machine.engine.hold_next_commit()).collect();
+        compaction.release();
+        holds
+    });
+    compacted.unwrap();
+    settle().await;
+    let reached = holds.iter().filter(|hold| hold.reached().now_or_never().is_some());
+    assert_eq!(reached.count(), 16);
 }
 
 #[tokio::test]

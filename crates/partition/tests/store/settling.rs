@@ -16,7 +16,8 @@ use crate::common::{USER, retentive, space};
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Call {
     Read,
-    Write,
+    /// With so many records.
+    Write(usize),
     Settle(Vec<KeySpan>),
 }
 
@@ -25,9 +26,20 @@ enum Call {
 pub(crate) struct Noting {
     inner: MemoryEngine,
     calls: Mutex<Vec<Call>>,
+    /// What the next one gets who asks for a snapshot, as if it had asked then and been slow since.
+    pub(crate) earlier: Mutex<Option<Box<dyn Snapshot>>>,
 }
 
 impl Noting {
+    /// How many records each batch had, and how many snapshots were taken, since anything was asked last.
+    pub(crate) fn batches_and_snapshots(&self) -> (Vec<usize>, usize) {
+        let calls = std::mem::take(&mut *self.calls.lock());
+        let batches = calls
+            .iter()
+            .filter_map(|call| if let Call::Write(records) = call { Some(*records) } else { None });
+        (batches.collect(), calls.iter().filter(|call| **call == Call::Read).count())
+    }
+
     /// Which of these keys were settled since this was asked last.
     pub(crate) fn settled<const N: usize>(&self, keys: &[Bytes; N]) -> [bool; N] {
         let calls = std::mem::take(&mut *self.calls.lock());
@@ -44,11 +56,14 @@ fn settles(call: &Call, key: &Bytes) -> bool {
 impl Engine for Noting {
     async fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
         self.calls.lock().push(Call::Read);
+        if let Some(earlier) = self.earlier.lock().take() {
+            return Ok(earlier);
+        }
         self.inner.snapshot().await
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
-        self.calls.lock().push(Call::Write);
+        self.calls.lock().push(Call::Write(batch.writes.len()));
         self.inner.commit(batch).await
     }
 
@@ -90,7 +105,7 @@ async fn what_the_dead_have_left_is_settled_before_the_log_is_read_and_again_bef
     };
     let settles = at(|call| matches!(call, Call::Settle(_)));
     // The first batch founds the store, and the others are the takeovers.
-    let (writes, reads) = (at(|call| *call == Call::Write), at(|call| *call == Call::Read));
+    let (writes, reads) = (at(|call| matches!(call, Call::Write(_))), at(|call| *call == Call::Read));
     assert_eq!((settles.len(), writes.len()), (2, 3), "{calls:?}");
     assert_eq!(settles[0], writes[0] + 2, "only who the store is was read before: {calls:?}");
     assert!(writes[2] < settles[1] && settles[1] < reads[reads.len() - 1], "before it is loaded: {calls:?}");
