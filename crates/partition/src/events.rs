@@ -1,11 +1,15 @@
 //! The past of the keys, for watchers: the newest batches from memory, everything before them from the logs.
 
+mod read_ahead;
+mod step_ends;
+
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Direction, KeySpan, Scan, Snapshot};
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::Reclaimed;
@@ -14,9 +18,11 @@ use layout::{KeySpace, Span};
 use model::{Change, ChangeKind, Event, KeyRange, Revision};
 
 use crate::error::ReadFailure;
-use crate::history::Passed;
 use crate::state::Shared;
 use crate::values::Found;
+use read_ahead::ChangesPage;
+pub(crate) use read_ahead::ReadAhead;
+pub(crate) use step_ends::StepEnds;
 
 /// One step through the log in the engine takes at most this many slots.
 const SLOTS_PER_STEP_MAX: usize = 64;
@@ -28,6 +34,9 @@ pub(crate) const LOGS_AT_ONCE_MAX: usize = 16;
 const EVENT_BYTES_PER_STEP_MAX: usize = 8 << 20;
 /// One step through the batches in memory takes at most this many.
 const BATCHES_PER_STEP_MAX: usize = 256;
+/// How far before the end of a log a revision is looked for at first: a server that follows has mostly missed a few slots, and
+/// writes wait for one that is about to lead.
+const NEAR_THE_END: [u64; 3] = [1, 4, 16];
 
 /// Some of what happened in a range of keys from a revision on.
 #[derive(Clone, Debug)]
@@ -36,17 +45,6 @@ pub struct EventsPage {
     pub events: Vec<Arc<Event>>,
     /// Every event of the range from the revision asked for through this one is in `events`.
     pub through: Revision,
-}
-
-/// Some of the changes that logs tell, in the order of their revisions.
-struct ChangesPage {
-    changes: Vec<Change>,
-    /// Every change from the revision asked for through this one is there.
-    through: Revision,
-    /// There is nothing more.
-    complete: bool,
-    /// The places that were passed, in the order of each log.
-    passed: Vec<Passed>,
 }
 
 fn missing_slot(partition: PartitionId, slot: Slot) -> ReadFailure {
@@ -69,27 +67,27 @@ impl Shared {
         }
         // Asked before the snapshot is taken, which may hold a batch that is durable but not published yet.
         let published = self.published();
-        let snapshot = self.engine.snapshot().await?;
-        let page = self.events_in_log(snapshot.as_ref(), from..=published, range).await;
-        // Read last in the same snapshot: what was missing above is then known to be compacted.
-        match self.values.compacted_in(snapshot.as_ref()).await? {
-            Some(compacted) if from < compacted => Err(ReadFailure::Compacted(compacted)),
-            _ => page,
-        }
+        self.events_of_log(from..=published, (range, &mut ReadAhead::default())).await
     }
 
-    /// What the log says of these revisions: the next step's worth, of all keys, whether it is published here or not.
+    /// What the log says of these revisions: the next step's worth, whether it is published here or not. `ahead` is new, or of the
+    /// steps before, which had the same range and the same last revision.
     pub(crate) async fn events_of_log(
         &self,
         revisions: RangeInclusive<Revision>,
+        (range, ahead): (&KeyRange, &mut ReadAhead),
     ) -> Result<EventsPage, ReadFailure> {
         let from = *revisions.start();
         let snapshot = self.engine.snapshot().await?;
-        let page = self.events_in_log(snapshot.as_ref(), revisions, &KeyRange::all()).await;
-        match self.values.compacted_in(snapshot.as_ref()).await? {
-            Some(compacted) if from < compacted => Err(ReadFailure::Compacted(compacted)),
-            _ => page,
-        }
+        let page = self.events_in_log(snapshot.as_ref(), revisions, (range, ahead)).await;
+        // Read last in the same snapshot: what was missing above is then known to be compacted.
+        let page = match self.values.compacted_in(snapshot.as_ref()).await? {
+            Some(compacted) if from < compacted => return Err(ReadFailure::Compacted(compacted)),
+            _ => page?,
+        };
+        // Only now: a step below the compacted revision passes over slots that older snapshots still have.
+        self.step_ends.note(page.through, ahead.slots_behind(page.through));
+        Ok(page)
     }
 
     /// Every change at or below `through` in the slots of a partition after `slot`, all of which are there by now.
@@ -106,9 +104,8 @@ impl Shared {
         let (revisions, all) = (Revision::NONE..=through, KeyRange::all());
         loop {
             let snapshot = self.engine.snapshot().await?;
-            let page = self.read_slots(snapshot.as_ref(), (partition, next), &revisions, &all).await;
-            match (page, self.values.compacted_in(snapshot.as_ref()).await?) {
-                (Ok((page, after)), _) => {
+            match self.read_slots(snapshot.as_ref(), (partition, next), &revisions, &all).await {
+                Ok((page, after)) => {
                     changes.extend(page.changes);
                     if page.complete {
                         return Ok(changes);
@@ -116,10 +113,11 @@ impl Shared {
                     next = after;
                 }
                 // A slot is missing. What the engine does not tell at the moment is another matter.
-                (Err(ReadFailure::Corrupt(_)), Some(compacted)) => {
-                    return Err(ReadFailure::Compacted(compacted));
+                Err(missing @ ReadFailure::Corrupt(_)) => {
+                    let compacted = self.values.compacted_in(snapshot.as_ref()).await?;
+                    return Err(compacted.map_or(missing, ReadFailure::Compacted));
                 }
-                (Err(failure), _) => return Err(failure),
+                Err(failure) => return Err(failure),
             }
         }
     }
@@ -164,72 +162,56 @@ impl Shared {
         }
         let batches = state.history.since(from, BATCHES_PER_STEP_MAX);
         drop(state);
-        let through = batches.last().map_or(from.previous(), |batch| batch.revision);
-        let events = batches.iter().flat_map(|batch| &batch.events);
-        let wanted = events
-            .filter(|event| event.change.revision >= from && range.contains(event.change.key.as_slice()))
-            .cloned();
-        Some(EventsPage { events: wanted.collect(), through })
+        let (mut page, mut bytes) = (EventsPage { events: Vec::new(), through: from.previous() }, 0);
+        let is_wanted = |event: &&Arc<Event>| {
+            event.change.revision >= from && range.contains(event.change.key.as_slice())
+        };
+        for batch in batches {
+            for event in batch.events.iter().filter(is_wanted) {
+                bytes += event.key_value.len();
+                page.events.push(event.clone());
+            }
+            page.through = batch.revision;
+            // A slow watcher keeps its page alive after history has forgotten it.
+            if bytes >= EVENT_BYTES_PER_STEP_MAX {
+                break;
+            }
+        }
+        Some(page)
     }
 
     async fn events_in_log(
         &self,
         snapshot: &dyn Snapshot,
         revisions: RangeInclusive<Revision>,
-        range: &KeyRange,
+        (range, ahead): (&KeyRange, &mut ReadAhead),
     ) -> Result<EventsPage, ReadFailure> {
         let from = *revisions.start();
-        let ChangesPage { mut changes, mut through, passed, .. } =
-            self.changes_in_logs(snapshot, &revisions, range).await?;
+        // Not as this process knows them: what is split by now may have been written where it does not look yet.
+        let map = partition_map(snapshot, &self.space).await?;
+        // Also the logs of the partitions that those of the range were split off.
+        let logs: BTreeSet<_> = map.logs_of(range, from).into_iter().map(PartitionId::at).collect();
+        let is_whole_store = logs.len() == 1 && map.count() == 1;
+        let revisions = &revisions;
+        let read = |log| async move {
+            Ok::<_, ReadFailure>((log, self.changes_in_log(snapshot, log, revisions, range).await?))
+        };
+        let mut pages =
+            stream::iter(ahead.lacking(logs, from).into_iter().map(read)).buffered(LOGS_AT_ONCE_MAX);
+        while let Some((log, page)) = pages.try_next().await? {
+            ahead.add(log, page);
+        }
+        // Where one of several logs ends, nothing at or below the published revision can follow in it.
+        let end = Some(*revisions.end()).filter(|end| !is_whole_store && *end < Revision::MAX);
+        let (mut changes, mut through) = ahead.merged(from, end);
         if let Some(cut) = cut_at(&changes, EVENT_BYTES_PER_STEP_MAX) {
             through = changes.get(cut).map_or(through, |first_left| first_left.revision.previous());
             changes.truncate(cut);
         }
-        self.state.write().history.note_step(through, &passed);
         let key_values = self.key_values(&changes, from).await?;
         let events = changes.into_iter().zip(key_values);
         let events = events.map(|(change, key_value)| Arc::new(Event::new(change, key_value)));
         Ok(EventsPage { events: events.collect(), through })
-    }
-
-    /// What the logs of the partitions in `range` say, and of those that they were split off, merged by revision.
-    async fn changes_in_logs(
-        &self,
-        snapshot: &dyn Snapshot,
-        revisions: &RangeInclusive<Revision>,
-        range: &KeyRange,
-    ) -> Result<ChangesPage, ReadFailure> {
-        // Not as this process knows them: what is split by now may have been written where it does not look yet.
-        let map = partition_map(snapshot, &self.space).await?;
-        let places = map.logs_of(range, *revisions.start());
-        let ids: Vec<PartitionId> = places.into_iter().filter_map(|place| map.id(place)).collect();
-        if let [only] = ids.as_slice()
-            && map.count() == 1
-        {
-            return self.changes_in_log(snapshot, *only, revisions, range).await;
-        }
-        let through = revisions.start().previous();
-        let mut merged = ChangesPage { changes: Vec::new(), through, complete: true, passed: Vec::new() };
-        let mut known_through = *revisions.end();
-        let reading = ids.into_iter().map(|id| self.changes_in_log(snapshot, id, revisions, range));
-        let mut pages = stream::iter(reading).buffered(LOGS_AT_ONCE_MAX);
-        while let Some(page) = pages.next().await {
-            let page = page?;
-            merged.changes.extend(page.changes);
-            merged.passed.extend(page.passed);
-            merged.through = merged.through.max(page.through);
-            if !page.complete {
-                known_through = known_through.min(page.through);
-            }
-        }
-        // Where a log ends, nothing at or below the published revision can follow in it.
-        merged.through = match known_through {
-            Revision::MAX => merged.through,
-            known => known.max(revisions.start().previous()),
-        };
-        merged.changes.retain(|change| change.revision <= merged.through);
-        merged.changes.sort_by_key(|change| change.revision);
-        Ok(merged)
     }
 
     async fn changes_in_log(
@@ -240,11 +222,14 @@ impl Shared {
         range: &KeyRange,
     ) -> Result<ChangesPage, ReadFailure> {
         let from = *revisions.start();
-        let step_end = self.state.read().history.step_end(partition, from.previous());
-        if let Some(first) = step_end {
+        // Not below what is compacted: TiKV would pass over all that was trimmed since.
+        let not_trimmed = self.compacted().map_or(Revision::NONE, Revision::previous)..from;
+        if let Some(first) = self.step_ends.last_within(partition, not_trimmed) {
             match self.read_slots(snapshot, (partition, first), revisions, range).await {
                 // It may have been trimmed since.
                 Err(ReadFailure::Corrupt(_)) => {}
+                // A whole step of older changes, or of takeovers and fillers: such a page would say that nothing has happened since.
+                Ok((page, _)) if !page.complete && page.through < from => {}
                 read => return read.map(|(page, _)| page),
             }
         }
@@ -272,8 +257,8 @@ impl Shared {
         };
         let found = snapshot.scan(&scan).await?;
         let (through, complete) = (from.previous(), found.next.is_none());
-        let passed = vec![(partition, through, next)];
-        let mut page = ChangesPage { changes: Vec::new(), through, complete, passed };
+        let mut page =
+            ChangesPage { changes: Vec::new(), from, through, complete, passed: vec![(through, next)] };
         for (key, value) in found.records {
             let (_, slot) = self.space.decode_log_key(&key)?;
             if slot != next {
@@ -295,7 +280,7 @@ impl Shared {
             }
             next = slot.next();
             page.through = page.through.max(record.revision);
-            page.passed.push((partition, page.through, next));
+            page.passed.push((page.through, next));
         }
         Ok((page, next))
     }
@@ -327,13 +312,17 @@ impl Shared {
         partition: PartitionId,
         from: Revision,
     ) -> Result<Slot, ReadFailure> {
-        let (last, _) =
+        let (last, newest) =
             newest_slot(snapshot, &self.space, partition).await?.ok_or_else(|| empty_log(partition))?;
+        if newest.revision < from {
+            return Ok(last.next());
+        }
         let reclaimed = reclaimed_of(snapshot, &self.space, partition).await?;
-        let (mut low, mut high) = (reclaimed.trimmed_through.min(last).next(), last.next());
-        let mut is_behind_changes = false;
+        let (mut low, mut high) = (reclaimed.trimmed_through.min(last).next(), last);
+        let (mut is_behind_changes, mut near) = (false, NEAR_THE_END.into_iter());
         while low < high {
-            let middle = Slot(low.0 + (high.0 - low.0) / 2);
+            let half = low.0 + (high.0 - low.0) / 2;
+            let middle = Slot(near.next().map_or(half, |distance| half.max(high.0.saturating_sub(distance))));
             let (slot, record) = self.slot_from(snapshot, partition, middle).await?;
             if record.revision < from {
                 low = slot.next();
@@ -434,9 +423,19 @@ pub(crate) async fn reclaimed_of(
 pub(crate) async fn newest_slot(
     snapshot: &dyn Snapshot,
     space: &KeySpace,
-    partition: layout::log::PartitionId,
+    partition: PartitionId,
 ) -> Result<Option<(Slot, LogRecord)>, ReadFailure> {
-    one_slot(snapshot, space, space.log_span(partition, Slot(0)), Direction::Backward).await
+    newest_slot_from(snapshot, space, (partition, Slot(0))).await
+}
+
+/// As [`newest_slot`], for who knows that the log has reached `known`. Each slot leaves a deleted lock in TiKV, and until these are
+/// compacted away a backward scan passes over all of them in its range, whatever its limit (tikv/tikv#11485).
+pub(crate) async fn newest_slot_from(
+    snapshot: &dyn Snapshot,
+    space: &KeySpace,
+    (partition, known): (PartitionId, Slot),
+) -> Result<Option<(Slot, LogRecord)>, ReadFailure> {
+    one_slot(snapshot, space, space.log_span(partition, known), Direction::Backward).await
 }
 
 /// The first slot of `span` in this direction, and what it holds.

@@ -1,14 +1,7 @@
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use layout::log::{PartitionId, Slot};
 use model::{EventBatch, Revision};
-
-/// Where so many steps through the logs have ended is remembered; it is forgotten all together when there are more.
-const STEP_ENDS_MAX: usize = 1 << 14;
-
-/// A place in a partition's log: everything before the slot is at or below the revision.
-pub(crate) type Passed = (PartitionId, Revision, Slot);
 
 /// The newest batches of a partition, in memory: what watchers read, and how far back the index tells old states.
 #[derive(Debug)]
@@ -17,15 +10,12 @@ pub(crate) struct History {
     weight_bytes: usize,
     weight_bytes_max: usize,
     floor: Revision,
-    /// Where those go on who read the logs, because they want what is below the floor: by how far they have come.
-    step_ends: HashMap<(PartitionId, Revision), Slot>,
 }
 
 impl History {
     /// An empty history that begins after `floor` and keeps about `weight_bytes_max` bytes.
     pub(crate) fn new(floor: Revision, weight_bytes_max: usize) -> History {
-        let (batches, step_ends) = (VecDeque::new(), HashMap::new());
-        History { batches, weight_bytes: 0, weight_bytes_max, floor, step_ends }
+        History { batches: VecDeque::new(), weight_bytes: 0, weight_bytes_max, floor }
     }
 
     /// Every event above this revision is here, and the index tells every state from it on.
@@ -62,25 +52,6 @@ impl History {
         assert!(from > self.floor, "history below the floor is in the engine");
         let first = self.batches.partition_point(|batch| batch.revision < from);
         self.batches.range(first..).take(count).cloned().collect()
-    }
-
-    /// Notes where a step through the logs has ended that told everything at or below `through`. `passed` are the places
-    /// that it came by, in the order of each log.
-    pub(crate) fn note_step(&mut self, through: Revision, passed: &[Passed]) {
-        if self.step_ends.len() >= STEP_ENDS_MAX {
-            self.step_ends.clear();
-        }
-        // Of each log the last one stays.
-        for &(partition, revision, slot) in passed {
-            if revision <= through {
-                self.step_ends.insert((partition, through), slot);
-            }
-        }
-    }
-
-    /// The slot of a partition's log before which everything is at or below `through`, where a step has ended there.
-    pub(crate) fn step_end(&self, partition: PartitionId, through: Revision) -> Option<Slot> {
-        self.step_ends.get(&(partition, through)).copied()
     }
 }
 

@@ -255,6 +255,14 @@ impl Store {
         }
     }
 
+    /// Whether what the leader has published by now arrives here within `time_max`. It may take some seconds to find out that it
+    /// does not.
+    pub async fn keeps_up(&self, time_max: Duration) -> bool {
+        let clock = &self.ownership.opening.world.clock;
+        let late = clock.now() + time_max;
+        self.keys.confirm().await.is_ok() && clock.now() <= late && !self.replica.is_behind()
+    }
+
     /// What feeds this process while it does not lead.
     pub fn replica(&self) -> Replica {
         self.replica.clone()

@@ -13,7 +13,7 @@ use crate::error::ReadFailure;
 use crate::outcome::RangeOutcome;
 use crate::pins::Pin;
 use crate::range::{finish, versions_needed, wants_values};
-use crate::state::Shared;
+use crate::state::{Rest, Shared};
 use crate::values::Found;
 
 /// One look at the index takes at most this many keys, so that a long list holds writers up for well under a
@@ -129,7 +129,7 @@ impl View {
         if let (Some(last), Some(left @ 1..)) = (last, count.checked_sub(op.limit))
             && let Some(rest) = op.range.rest_after(&self.key_of(last)?)
         {
-            self.shared.rests.remember(self.revision, self.shared.space.object_span(&rest), left);
+            self.shared.rests.remember(self.revision, &rest, left);
         }
         Ok(())
     }
@@ -197,10 +197,16 @@ impl View {
     /// How many keys `range` holds.
     pub async fn count(&self, range: &KeyRange) -> Result<usize, ReadFailure> {
         // Who reads the newest state begins a list, and nobody has counted it.
-        if self.revision < self.newest
-            && let Some(count) = self.shared.rests.count(self.revision, &self.shared.space.object_span(range))
-        {
-            return Ok(count);
+        let is_old = self.revision < self.newest;
+        match is_old.then(|| self.shared.rests.nearest(self.revision, range)).flatten() {
+            Some(Rest { count, skipped }) => Ok(count.saturating_sub(self.count_anew(&skipped).await?)),
+            None => self.count_anew(range).await,
+        }
+    }
+
+    async fn count_anew(&self, range: &KeyRange) -> Result<usize, ReadFailure> {
+        if range.is_empty() {
+            return Ok(0);
         }
         {
             let state = self.shared.state.read();
@@ -303,7 +309,6 @@ impl View {
         let span = KeySpan { start, end: Some(end) };
         let (records, complete) = self.object_keys(snapshot, span, records_max).await?;
         let mut versions: Vec<Version> = Vec::new();
-        let mut resume_at = None;
         for object_key in records {
             let (key, revision) = self.shared.space.decode_object_key(&object_key)?;
             if let Some(last) = versions.last_mut()
@@ -314,16 +319,10 @@ impl View {
                 }
                 continue;
             }
-            if versions.len() == limits.keys_max {
-                resume_at = Some(key);
-                break;
-            }
             versions.push(Version { key, revision, object_key });
         }
-        if !complete && resume_at.is_none() {
-            // The last key's versions may go on in the next step.
-            resume_at = self.split_key(snapshot, &mut versions).await?;
-        }
+        // The last key's versions may go on in the next step.
+        let resume_at = if complete { None } else { self.split_key(snapshot, &mut versions).await? };
         versions.retain(|version| version.revision <= self.revision);
         let (found, cut_at) = self.live_versions(snapshot, versions, limits).await?;
         let rest = cut_at.or(resume_at).and_then(|key| range.starting_at(&key));
@@ -386,24 +385,30 @@ impl View {
     }
 
     /// Of `versions`, those that are no deletions, with their facts; and the first key that was left out because of
-    /// the limit on bytes.
+    /// a limit.
     async fn live_versions(
         &self,
         snapshot: &dyn Snapshot,
         versions: Vec<Version>,
         limits: ChunkLimits,
     ) -> Result<(Vec<Found>, Option<Key>), ReadFailure> {
-        let mut found = Vec::with_capacity(versions.len());
+        let mut found = Vec::with_capacity(versions.len().min(limits.keys_max));
         let mut bytes = 0;
         for group in versions.chunks(OBJECTS_PER_READ_MAX) {
-            if !found.is_empty() && bytes >= limits.bytes_max {
+            if !found.is_empty() && (bytes >= limits.bytes_max || found.len() == limits.keys_max) {
                 return Ok((found, group.first().map(|version| version.key.clone())));
             }
             let known = self.known_to_index(group);
             let unknown = group.iter().zip(&known).filter(|(_, meta)| meta.is_none());
             let object_keys: Vec<Bytes> = unknown.map(|(version, _)| version.object_key.clone()).collect();
-            let mut records = snapshot.get_many(&object_keys).await?.into_iter();
+            // On TiKV even a read of nothing asks PD.
+            let records =
+                if object_keys.is_empty() { Vec::new() } else { snapshot.get_many(&object_keys).await? };
+            let mut records = records.into_iter();
             for (version, meta) in group.iter().zip(known) {
+                if found.len() == limits.keys_max {
+                    return Ok((found, Some(version.key.clone())));
+                }
                 let next = match meta {
                     Some(meta) => Some(version.found(meta, None, limits.keys_only)),
                     None => {

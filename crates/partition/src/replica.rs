@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use base::{PlantedBug, is_planted};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{PartitionId, Slot};
 use layout::object::meta_of;
-use model::{ChangeKind, Event, EventBatch, Key, Revision};
+use model::{ChangeKind, Event, EventBatch, Key, KeyRange, Revision};
 use parking_lot::Mutex;
 
 use crate::error::ReadFailure;
+use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead};
 use crate::state::Shared;
 
 /// What became of a batch that a replica was given.
@@ -45,6 +47,8 @@ pub struct Replica {
     shared: Arc<Shared>,
     /// Held while a batch is applied.
     fed: Arc<Mutex<Fed>>,
+    /// Held while logs are read that were behind: who follows and each listener want that at the same moment.
+    filling: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// How far a partition's log went when the state was loaded.
@@ -68,7 +72,7 @@ impl Replica {
         let position = shared.published();
         let behind =
             loaded.iter().filter(|of| of.revision < position).map(|of| (of.partition, of.slot)).collect();
-        Replica { shared, fed: Arc::new(Mutex::new(Fed { open: true, behind })) }
+        Replica { shared, fed: Arc::new(Mutex::new(Fed { open: true, behind })), filling: Arc::default() }
     }
 
     /// Everything at or below this revision is visible here.
@@ -118,12 +122,13 @@ impl Replica {
         if through >= self.position() {
             self.fill().await?;
         }
+        let (all, mut ahead) = (KeyRange::all(), ReadAhead::default());
         loop {
             let after = self.position();
             if after >= through {
                 return Ok(after);
             }
-            let page = self.shared.events_of_log(after.next()..=through).await?;
+            let page = self.shared.events_of_log(after.next()..=through, (&all, &mut ahead)).await?;
             if page.through <= after {
                 return Ok(after);
             }
@@ -142,16 +147,20 @@ impl Replica {
 
     /// Reads what was on its way when the state was loaded: nothing at or below what was loaded can follow any more.
     async fn fill(&self) -> Result<(), ReadFailure> {
+        let _alone = self.filling.lock().await;
         let (behind, position) = {
             let fed = self.fed.lock();
             (fed.behind.clone(), self.position())
         };
-        for from in behind {
-            let changes = self.shared.changes_after(from, position).await?;
+        let read = |from| async move {
+            Ok::<_, ReadFailure>((from, self.shared.changes_after(from, position).await?))
+        };
+        let mut logs = stream::iter(behind.into_iter().map(read)).buffered(LOGS_AT_ONCE_MAX);
+        while let Some((from, changes)) = logs.try_next().await? {
             let mut fed = self.fed.lock();
-            // Somebody else may have been faster, or this process owns everything by now.
-            if !fed.open || !fed.behind.contains(&from) {
-                continue;
+            // This process may own everything by now.
+            if !fed.open {
+                break;
             }
             let moves = self.shared.take_in(changes.iter());
             let mut state = self.shared.state.write();

@@ -19,7 +19,7 @@ use tracing::Span;
 use crate::attachments::Attachments;
 use crate::begun::Begun;
 use crate::error::ReadFailure;
-use crate::events::newest_slot;
+use crate::events::{StepEnds, newest_slot};
 use crate::history::History;
 use crate::index::Index;
 use crate::open::BatchLimits;
@@ -27,6 +27,7 @@ use crate::pins::{Pin, Pins};
 use crate::previous::PreviousVersions;
 use crate::reclaim::RECLAIMING_AT_ONCE_MAX;
 use crate::values::Values;
+pub(crate) use rests::Rest;
 use rests::Rests;
 
 /// A process that does not lead waits so long for what the leader has acknowledged to arrive; then the read fails. A
@@ -57,6 +58,7 @@ pub(crate) struct Shared {
     pub(crate) pins: Arc<Pins>,
     pub(crate) previous: PreviousVersions,
     pub(crate) rests: Rests,
+    pub(crate) step_ends: StepEnds,
     /// A permit for each partition that is being reclaimed.
     pub(crate) reclaiming: Arc<Semaphore>,
     /// Locked for the evaluation of one transaction, for the publication of one batch, or for one page of a read.
@@ -181,6 +183,7 @@ impl Shared {
             pins: Arc::default(),
             previous: PreviousVersions::default(),
             rests: Rests::default(),
+            step_ends: StepEnds::default(),
             reclaiming: Arc::new(Semaphore::new(RECLAIMING_AT_ONCE_MAX)),
             state: RwLock::new(state),
             published: watch::Sender::new(published),

@@ -17,7 +17,9 @@ use super::takeover::Taken;
 use super::{OpenFailure, Opening};
 use crate::attachments::Attachments;
 use crate::error::ReadFailure;
-use crate::events::{LOGS_AT_ONCE_MAX, empty_log, newest_slot, partition_map, reclaimed_of};
+use crate::events::{
+    LOGS_AT_ONCE_MAX, empty_log, newest_slot, newest_slot_from, partition_map, reclaimed_of,
+};
 use crate::index::Index;
 use crate::replica::Position;
 use crate::system::{Holds, Tables, Trail};
@@ -54,12 +56,9 @@ impl Opening {
     pub(super) async fn load(&self) -> Result<Loaded, OpenFailure> {
         let snapshot = self.snapshot().await?;
         let map = partition_map(snapshot.as_ref(), &self.settings.space).await?;
-        let mut positions = Vec::with_capacity(map.count());
-        for partition in map.ids() {
-            let newest = newest_slot(snapshot.as_ref(), &self.settings.space, partition).await?;
-            let (slot, record) = newest.ok_or_else(|| empty_log(partition))?;
-            positions.push(Position { partition, slot, revision: record.revision });
-        }
+        let reading: Vec<_> =
+            map.ids().map(|partition| self.position(snapshot.as_ref(), partition).boxed()).collect();
+        let positions: Vec<_> = stream::iter(reading).buffered(LOGS_AT_ONCE_MAX).try_collect().await?;
         let revision = positions.iter().map(|of| of.revision).max().unwrap_or(Revision::FIRST);
         let compacted = self.load_compacted(snapshot.as_ref()).await?;
         let index = self.load_index(snapshot.as_ref()).await?;
@@ -76,6 +75,16 @@ impl Opening {
         Ok(Loaded { map, positions, index, attachments, revision, tables, compacted })
     }
 
+    async fn position(
+        &self,
+        snapshot: &dyn Snapshot,
+        partition: PartitionId,
+    ) -> Result<Position, ReadFailure> {
+        let newest = newest_slot(snapshot, &self.settings.space, partition).await?;
+        let (slot, record) = newest.ok_or_else(|| empty_log(partition))?;
+        Ok(Position { partition, slot, revision: record.revision })
+    }
+
     /// Loads the rest from one snapshot, taken after the takeovers are durable and before anybody took over again.
     pub(super) async fn inherit(
         &self,
@@ -83,18 +92,21 @@ impl Opening {
         users: &[(PartitionId, Taken)],
     ) -> Result<Inherited, OpenFailure> {
         let snapshot = self.snapshot().await?;
-        self.check_owned(snapshot.as_ref(), PartitionId::SYSTEM, system).await?;
+        let snapshot = snapshot.as_ref();
         let of_users = users.iter();
         let reading: Vec<_> = of_users
-            .map(|(partition, taken)| self.inherit_user(snapshot.as_ref(), *partition, taken).boxed())
+            .map(|(partition, taken)| self.inherit_user(snapshot, *partition, taken).boxed())
             .collect();
-        let reclaimed = stream::iter(reading).buffered(LOGS_AT_ONCE_MAX).try_collect().await?;
-        Ok(Inherited {
-            compacted: self.load_compacted(snapshot.as_ref()).await?,
-            tables: self.load_tables(snapshot.as_ref()).await?,
-            reclaimed,
-            trail: self.load_trail(snapshot.as_ref()).await?,
-        })
+        // All at once: nobody can write meanwhile.
+        let (owned, reclaimed, compacted, tables, trail) = tokio::join!(
+            self.check_owned(snapshot, PartitionId::SYSTEM, system),
+            stream::iter(reading).buffered(LOGS_AT_ONCE_MAX).try_collect(),
+            self.load_compacted(snapshot),
+            self.load_tables(snapshot),
+            self.load_trail(snapshot),
+        );
+        owned?;
+        Ok(Inherited { reclaimed: reclaimed?, compacted: compacted?, tables: tables?, trail: trail? })
     }
 
     async fn inherit_user(
@@ -103,8 +115,10 @@ impl Opening {
         partition: PartitionId,
         taken: &Taken,
     ) -> Result<Reclaimed, OpenFailure> {
-        self.check_owned(snapshot, partition, taken).await?;
-        Ok(reclaimed_of(snapshot, &self.settings.space, partition).await?)
+        let reclaimed = reclaimed_of(snapshot, &self.settings.space, partition);
+        let (owned, reclaimed) = tokio::join!(self.check_owned(snapshot, partition, taken), reclaimed);
+        owned?;
+        Ok(reclaimed?)
     }
 
     /// Whether nobody has taken over since.
@@ -114,7 +128,7 @@ impl Opening {
         partition: PartitionId,
         taken: &Taken,
     ) -> Result<(), OpenFailure> {
-        let newest = newest_slot(snapshot, &self.settings.space, partition).await?;
+        let newest = newest_slot_from(snapshot, &self.settings.space, (partition, taken.slot)).await?;
         let (owner, epoch) = (taken.record.owner, taken.record.epoch);
         match newest {
             Some((_, record)) if record.owner == owner && record.epoch == epoch => Ok(()),

@@ -1,7 +1,7 @@
 use std::collections::VecDeque;
 
-use layout::Span;
-use model::Revision;
+use bytes::Bytes;
+use model::{Key, KeyRange, RangeEnd, Revision};
 use parking_lot::Mutex;
 
 /// Of so many pieces the rest is remembered: of lists that are read at the same time, each is then counted once.
@@ -12,49 +12,80 @@ const REST_BYTES_MAX: usize = 4 << 10;
 /// How many keys were left behind the newest pieces of long lists. Who reads on at the same revision, whose state never
 /// changes, is told with each piece how many follow: to count them each time would take far longer than to read the piece.
 #[derive(Debug, Default)]
-pub(crate) struct Rests(Mutex<VecDeque<(Revision, Span, usize)>>);
+pub(crate) struct Rests(Mutex<VecDeque<(Revision, KeyRange, usize)>>);
+
+/// The keys in a range, and in another one right before it, together.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Rest {
+    pub(crate) count: usize,
+    /// That other one: the pieces that other servers were asked for meanwhile, as clients take turns with all that they know.
+    pub(crate) skipped: KeyRange,
+}
 
 impl Rests {
-    /// The state at `revision` has so many keys in `span`.
-    pub(crate) fn remember(&self, revision: Revision, span: Span, count: usize) {
-        if span.start.len() + span.end.len() > REST_BYTES_MAX {
-            return;
-        }
+    /// The state at `revision` has so many keys in `range`.
+    pub(crate) fn remember(&self, revision: Revision, range: &KeyRange, count: usize) {
+        let Some(range) = copy_of(range) else { return };
         let mut rests = self.0.lock();
         if rests.len() == RESTS_MAX {
             rests.pop_front();
         }
-        rests.push_back((revision, span, count));
+        rests.push_back((revision, range, count));
     }
 
-    /// How many keys the state at `revision` has in `span`, if that is remembered.
-    pub(crate) fn count(&self, revision: Revision, span: &Span) -> Option<usize> {
+    /// The least that is remembered of the state at `revision` of which `range` is the end.
+    pub(crate) fn nearest(&self, revision: Revision, range: &KeyRange) -> Option<Rest> {
         let rests = self.0.lock();
-        let mut newest_first = rests.iter().rev();
-        newest_first.find(|(at, of, _)| (at, of) == (&revision, span)).map(|(.., count)| *count)
+        let of_list = rests.iter().filter(|(at, of, _)| *at == revision && of.end() == range.end());
+        let before = of_list.filter(|(_, of, _)| of.contains(range.start()));
+        let (_, of, count) = before.max_by_key(|(_, of, _)| of.start())?;
+        let skipped = KeyRange::between(&Key::new(of.start().clone()).ok()?, range.start().clone());
+        Some(Rest { count: *count, skipped })
+    }
+}
+
+/// One that shares no bytes with a request; none of one that is not worth keeping.
+fn copy_of(range: &KeyRange) -> Option<KeyRange> {
+    let copy = |key: &Bytes| (key.len() <= REST_BYTES_MAX).then(|| Bytes::copy_from_slice(key));
+    let start = Key::new(copy(range.start())?).ok()?;
+    match range.end() {
+        RangeEnd::Before(end) => Some(KeyRange::between(&start, copy(end)?)),
+        RangeEnd::Unbounded => Some(KeyRange::from(&start)),
+        RangeEnd::Single => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
-    fn span(start: i64, len: usize) -> Span {
-        Span { start: Bytes::from(vec![b'a'; len]), end: Bytes::from(start.to_string()) }
+    const REVISION: Revision = Revision::new(5);
+
+    fn between(start: &str, end: &str) -> KeyRange {
+        KeyRange::between(&Key::new(start.to_owned()).unwrap(), end.to_owned())
     }
 
     #[test]
     fn the_newest_rests_are_remembered_within_bounds() {
         let rests = Rests::default();
-        let (revision, later) = (Revision::new(5), Revision::new(6));
-        for number in 0..=RESTS_MAX as i64 {
-            rests.remember(revision, span(number, 1), 7);
+        let (range, long) = (|number| between("a", &format!("b{number}")), "c".repeat(REST_BYTES_MAX + 1));
+        (0..=RESTS_MAX).for_each(|number| rests.remember(REVISION, &range(number), 7));
+        rests.remember(REVISION, &between("a", &long), 7);
+        let known =
+            [range(1), range(0), between("a", &long)].map(|of| rests.nearest(REVISION, &of).is_some());
+        assert_eq!(known, [true, false, false]);
+    }
+
+    #[test]
+    fn a_rest_is_one_of_the_same_list_that_begins_no_later() {
+        let rests = Rests::default();
+        for (start, count) in [("d", 5), ("b", 9), ("f", 1)] {
+            rests.remember(REVISION, &between(start, "x"), count);
         }
-        rests.remember(later, span(0, REST_BYTES_MAX), 7);
-        let known = [(revision, 1), (revision, 0), (later, 1)].map(|(at, of)| rests.count(at, &span(of, 1)));
-        assert_eq!(known, [Some(7), None, None]);
-        assert_eq!(rests.count(later, &span(0, REST_BYTES_MAX)), None);
+        let nearest = |start, end| rests.nearest(REVISION, &between(start, end));
+        assert_eq!(nearest("d", "x"), Some(Rest { count: 5, skipped: between("d", "d") }));
+        assert_eq!(nearest("e", "x"), Some(Rest { count: 5, skipped: between("d", "e") }));
+        assert_eq!([nearest("a", "x"), nearest("e", "y"), nearest("y", "x")], [None, None, None]);
+        assert_eq!(rests.nearest(REVISION.next(), &between("d", "x")), None);
     }
 }

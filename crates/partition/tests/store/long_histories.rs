@@ -1,12 +1,12 @@
 //! Histories beyond what one step of anything takes.
 
 use bytes::Bytes;
-use engine::fault::FaultRates;
 use futures_util::future::join_all;
-use model::{KeyRange, LeaseId, RangeOp, ReadRevision, Txn};
+use model::{DeleteOp, KeyRange, LeaseId, Op, RangeOp, ReadRevision, Revision, Txn};
 
 use crate::common::{Machine, forgetful, key, put, put_op, retentive};
 use crate::model::{History, Write};
+use crate::steps::counting_reads;
 
 /// Writes single keys, each at a revision of its own, many in a batch.
 async fn write_each(machine: &Machine, history: &mut History, writes: &[(&str, String)]) {
@@ -45,29 +45,53 @@ async fn keys_with_more_versions_than_a_step_takes_are_listed_at_any_revision() 
     history.check_state(&machine.store.keys, &KeyRange::all(), newest).await;
 }
 
+/// A state of the keys 0000 to 4999 without those `deleted`, which only the engine tells.
+struct OldList(Machine, Revision);
+
+impl OldList {
+    async fn without(deleted: KeyRange) -> OldList {
+        let machine = Machine::start(forgetful()).await;
+        let puts = (0..5000).map(|number| put_op(&format!("{number:04}"), "x", LeaseId::NONE));
+        machine.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap();
+        let delete = Op::Delete(DeleteOp { range: deleted, return_previous: false });
+        let written = machine.txn(Txn::only(delete)).await.unwrap().revision;
+        for _ in 0..2 {
+            machine.put("later", "x").await;
+        }
+        OldList(machine, written)
+    }
+
+    /// The count that comes with a piece of ten keys, and how often the engine was asked.
+    async fn piece(&self, range: KeyRange) -> (usize, u64) {
+        let view = self.0.store.keys.view(ReadRevision::At(self.1)).await.unwrap();
+        let (piece, reads) =
+            counting_reads(&self.0, view.range(&RangeOp { limit: 10, ..RangeOp::of(range) })).await;
+        let piece = piece.unwrap();
+        assert_eq!(piece.versions.len(), 10);
+        (piece.count, reads)
+    }
+}
+
 #[tokio::test]
 async fn who_reads_a_list_in_pieces_has_its_rest_counted_once() {
-    let machine = Machine::start(forgetful()).await;
-    let puts = (0..5000).map(|number| put_op(&format!("{number:04}"), "x", LeaseId::NONE));
-    let written = machine.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap().revision;
-    for _ in 0..2 {
-        // From then on only the engine tells the state before.
-        machine.put("later", "x").await;
-    }
-    // Takes no time here, and is counted.
-    machine.engine.inject(FaultRates { delayed: 1000, ..FaultRates::default() }, 1);
-    let piece = async |range: KeyRange| {
-        let before = machine.engine.counts().delayed;
-        let view = machine.store.keys.view(ReadRevision::At(written)).await.unwrap();
-        let piece = view.range(&RangeOp { limit: 10, ..RangeOp::of(range) }).await.unwrap();
-        assert_eq!(piece.versions.len(), 10);
-        (piece.count, machine.engine.counts().delayed - before)
-    };
-    let (all, _) = piece(KeyRange::all()).await;
-    let (left, reads) = piece(KeyRange::from(&key("0009").successor())).await;
-    let (own, reads_for_own) = piece(KeyRange::between(&key("0010"), "0020")).await;
+    let list = OldList::without(KeyRange::below("0")).await;
+    let (all, reads_for_all) = list.piece(KeyRange::all()).await;
+    let (left, reads) = list.piece(KeyRange::from(&key("0009").successor())).await;
+    let (own, reads_for_own) = list.piece(KeyRange::between(&key("0010"), "0020")).await;
     assert_eq!((all, left, own), (5000, 4990, 10));
-    assert!(reads <= reads_for_own, "{reads} reads instead of {reads_for_own}");
+    assert!(reads < reads_for_own, "{reads} reads instead of {reads_for_own}");
+    assert!(reads_for_all < 20, "{reads_for_all} reads for keys of which the index knows all");
+    // Other servers were asked for the two pieces in between.
+    let (left, reads) = list.piece(KeyRange::from(&key("0039").successor())).await;
+    assert_eq!((left, reads), (4960, reads_for_own));
+}
+
+#[tokio::test]
+async fn a_piece_that_lacks_one_key_passes_over_deleted_ones_many_at_a_time() {
+    let list = OldList::without(KeyRange::between(&key("0009"), "4990")).await;
+    let (count, reads) = list.piece(KeyRange::all()).await;
+    assert_eq!(count, 19);
+    assert!(reads < 1000, "{reads} reads for 5,000 keys");
 }
 
 #[tokio::test]
@@ -91,8 +115,25 @@ async fn a_log_longer_than_a_step_is_told_from_any_revision() {
 }
 
 #[tokio::test]
+async fn takeovers_that_fill_a_step_hide_nothing_behind_them() {
+    let mut machine = Machine::start(forgetful()).await;
+    let mut history = History::default();
+    write_each(&machine, &mut history, &[("k", "before".to_owned())]).await;
+    for _ in 0..130 {
+        machine = machine.restart().await;
+    }
+    write_each(&machine, &mut history, &[("k", "behind".to_owned())]).await;
+    history.check_events(&machine.restart().await.store.keys, &KeyRange::all(), 2).await;
+}
+
+#[tokio::test]
 async fn large_values_come_in_several_pages_that_split_no_revision() {
-    let machine = Machine::start(forgetful()).await;
+    for settings in [forgetful(), retentive()] {
+        large_values_come_in_pages(Machine::start(settings).await).await;
+    }
+}
+
+async fn large_values_come_in_pages(machine: Machine) {
     let mut history = History::default();
     let large = "x".repeat(1 << 20);
     for _ in 0..6 {
@@ -103,7 +144,7 @@ async fn large_values_come_in_several_pages_that_split_no_revision() {
         history.write(&["a", "b", "c", "d"].map(write));
     }
     write_each(&machine, &mut history, &[("e", String::new())]).await;
-    let page = machine.store.keys.events(model::Revision::new(2), &KeyRange::all()).await.unwrap();
+    let page = machine.store.keys.events(Revision::new(2), &KeyRange::all()).await.unwrap();
     assert_eq!((page.events.len(), page.through.get()), (8, 3), "two revisions of 4 MiB");
     history.check_events(&machine.store.keys, &KeyRange::all(), 2).await;
 }

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use layout::log::Epoch;
@@ -364,4 +365,15 @@ async fn an_owner_that_finds_out_late_that_it_has_a_successor_knows_what_that_ha
         drop(to_owner);
     };
     tokio::join!(owner.store.own(from_leader, to_leader), script);
+}
+
+#[tokio::test]
+async fn who_has_not_read_what_it_has_missed_does_not_keep_up() {
+    let owner = Machine::start(retentive()).await;
+    let (follower, _candidate) = owner.follower(2).await;
+    let missed = owner.put("a", "1").await;
+    ask(&follower, &owner);
+    assert!(!follower.store.keeps_up(Duration::from_secs(60)).await);
+    follower.store.replica().catch_up(Through::Published(missed)).await.unwrap();
+    assert!(follower.store.keeps_up(Duration::ZERO).await);
 }

@@ -1,11 +1,23 @@
 //! What it costs to read the past, step by step.
 
+use std::sync::Arc;
+
+use engine::Engine;
 use engine::fault::FaultRates;
 use layout::map::PartitionMap;
 use model::{KeyRange, Revision};
-use partition::Settings;
+use partition::{ReadFailure, Settings, Through};
 
 use crate::common::{Machine, forgetful, key};
+use crate::settling::Noting;
+
+/// What `work` comes to, and how often the engine was asked for it.
+pub(crate) async fn counting_reads<T>(machine: &Machine, work: impl Future<Output = T>) -> (T, u64) {
+    // Takes no time here, and is counted.
+    machine.engine.inject(FaultRates { delayed: 1000, ..FaultRates::default() }, 1);
+    let before = machine.engine.counts().delayed;
+    (work.await, machine.engine.counts().delayed - before)
+}
 
 /// Who looks for a slot halves the whole log, and asks the engine each time.
 #[tokio::test]
@@ -30,4 +42,75 @@ async fn a_step_through_the_logs_goes_on_where_the_one_before_has_ended() {
         let (first, others) = reads.split_first().unwrap();
         assert!(*first > 10 && others.len() > 5 && others.iter().all(|reads| *reads < 8), "{reads:?}");
     }
+}
+
+#[tokio::test]
+async fn what_a_server_has_just_missed_is_found_with_as_few_reads_in_a_long_log_as_in_a_short_one() {
+    let reads = async |slots: usize| {
+        let machine = Machine::start(forgetful()).await;
+        for _ in 0..slots {
+            machine.put("k", "x").await;
+        }
+        let from = Revision::new(machine.revision() - 2);
+        let (page, reads) = counting_reads(&machine, machine.store.keys.events(from, &KeyRange::all())).await;
+        assert_eq!(page.unwrap().events.len(), 3);
+        reads
+    };
+    assert_eq!(reads(1000).await, reads(20).await);
+}
+
+#[tokio::test]
+async fn who_goes_on_a_little_behind_where_a_step_has_ended_does_not_look_for_that() {
+    let machine = Machine::start(forgetful()).await;
+    for _ in 0..500 {
+        machine.put("k", "x").await;
+    }
+    let (keys, all) = (&machine.store.keys, KeyRange::all());
+    let through = keys.events(Revision::FIRST, &all).await.unwrap().through;
+    let from = Revision::new(through.get() + 30);
+    let (page, reads) = counting_reads(&machine, keys.events(from, &all)).await;
+    assert_eq!(page.unwrap().events[0].change.revision, from);
+    assert!(reads < 8, "{reads}");
+}
+
+#[tokio::test]
+async fn who_catches_up_with_a_busy_log_does_not_read_the_quiet_ones_with_each_step() {
+    let splits: Vec<_> = (0..50).map(|number| key(&format!("b{number:02}"))).collect();
+    let partitions = PartitionMap::split_at(&splits).unwrap();
+    let reads = async |busy_slots: usize| {
+        let leader = Machine::start(Settings { partitions: partitions.clone(), ..forgetful() }).await;
+        let (follower, _candidate) = leader.follower(2).await;
+        for quiet in &splits {
+            leader.put(&quiet.to_string(), "x").await;
+            for _ in 0..busy_slots / splits.len() {
+                leader.put("a", "x").await;
+            }
+        }
+        let (replica, newest) = (follower.store.replica(), leader.store.keys.published());
+        let (reached, reads) = counting_reads(&follower, replica.catch_up(Through::Published(newest))).await;
+        assert_eq!((reached, follower.store.keys.key_count()), (Ok(newest), 51));
+        reads
+    };
+    // Twenty steps more.
+    let (few, many) = (reads(100).await, reads(1400).await);
+    assert!(many < few + 20 * 8, "{few} and {many}");
+}
+
+/// It has passed over the slots that were trimmed, which are still there for who began to read before.
+#[tokio::test]
+async fn a_step_that_was_compacted_tells_nobody_where_to_go_on() {
+    let engine = Arc::new(Noting::default());
+    let leader = Machine::on_engine(engine.clone(), forgetful()).await;
+    leader.put("known", "x").await;
+    let (follower, _candidate) = leader.follower(2).await;
+    for number in 0..20 {
+        leader.put(&number.to_string(), "x").await;
+    }
+    let earlier = engine.snapshot().await.unwrap();
+    leader.compact(15).await;
+    let step = follower.store.keys.events(Revision::new(2), &KeyRange::all()).await;
+    assert_eq!(step.map(drop), Err(ReadFailure::Compacted(Revision::new(15))));
+    *engine.earlier.lock() = Some(earlier);
+    follower.store.replica().catch_up(Through::Published(leader.store.keys.published())).await.unwrap();
+    assert_eq!(follower.store.keys.key_count(), 21);
 }

@@ -23,6 +23,8 @@ pub(super) use messages::{from_owner, from_owner_to_wire, to_owner, to_owner_to_
 
 /// How long a leader may take to begin the stream.
 const BEGIN_TIME_MAX: Duration = Duration::from_secs(2);
+/// A server offers to own partitions once it is no further behind the leader.
+const BEHIND_TIME_MAX: Duration = Duration::from_millis(500);
 /// The pause before a stream that ended is made again.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -43,7 +45,10 @@ impl Owning {
         let mut leading = self.store.leading();
         let link = self.link.clone();
         while !shutdown.has_begun() && !*leading.borrow_and_update() {
-            if let Some(connection) = link.connection() {
+            // Nobody writes a partition while its new owner reads what it has missed: after a start, seconds of it.
+            if let Some(connection) = link.connection()
+                && shutdown.or(self.store.keeps_up(BEHIND_TIME_MAX)).await.unwrap_or(false)
+            {
                 self.own_over(connection).await;
             }
             let pause = async {
