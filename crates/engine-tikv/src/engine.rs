@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use engine::{Batch, CommitError, Engine, KeySpan, ReadError, Snapshot, Usage, Write};
+use futures_util::future::try_join_all;
 use thiserror::Error;
 
 use crate::client::Client;
@@ -138,10 +139,8 @@ impl Engine for TikvEngine {
 
     async fn settle(&self, spans: &[KeySpan]) -> Result<(), ReadError> {
         self.check_open()?;
-        for span in spans.iter().filter(|span| !crate::cursor::is_empty(span)) {
-            self.shared.settle_span(span).await?;
-        }
-        Ok(())
+        let spans = spans.iter().filter(|span| !crate::cursor::is_empty(span));
+        try_join_all(spans.map(|span| self.shared.settle_span(span))).await.map(drop)
     }
 
     fn take_unreached(&self) -> Vec<Bytes> {

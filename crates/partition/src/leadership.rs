@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::warn;
 
-use crate::events::newest_slot;
+use crate::events::newest_slot_from;
 
 /// How many heartbeats a lease has room for: one may be late or lost.
 pub(crate) const BEATS_PER_LEASE: u32 = 4;
@@ -81,7 +81,7 @@ impl Leased {
     async fn is_still_last(&self) -> bool {
         let Some(last) = *self.full_after.lock() else { return false };
         let Ok(snapshot) = self.engine.snapshot().await else { return false };
-        let newest = newest_slot(snapshot.as_ref(), &self.space, PartitionId::SYSTEM).await;
+        let newest = newest_slot_from(snapshot.as_ref(), &self.space, (PartitionId::SYSTEM, last)).await;
         matches!(newest, Ok(Some((slot, _))) if slot == last)
     }
 }

@@ -215,11 +215,17 @@ impl Candidate {
         self.owned.close().await;
         let users = self.take_over_all(system.record.epoch).await?;
         // Nothing that was begun below the takeovers can be committed any more. What is left of it is in the way.
-        opening.patiently(|| opening.settle_inheritance()).await?;
-        if let Some(lease) = opening.leadership.lease() {
-            opening.settle_keys(&KeyRange::all(), lease.length).await;
-        }
-        let inherited = opening.patiently(|| opening.inherit(system, &users)).await?;
+        let inherit = async {
+            opening.patiently(|| opening.settle_inheritance()).await?;
+            opening.patiently(|| opening.inherit(system, &users)).await
+        };
+        let settle_keys = async {
+            if let Some(lease) = opening.leadership.lease() {
+                opening.settle_keys(&KeyRange::all(), lease.length).await;
+            }
+        };
+        let (inherited, ()) = tokio::join!(inherit, settle_keys);
+        let inherited = inherited?;
         let newest = users.iter().map(|(partition, taken)| (taken.record.revision, partition.0)).max();
         let (newest, partition) = newest.ok_or(OpenFailure::Contended(PartitionId::SYSTEM.0))?;
         // No further: what a later leader has begun above may still be on its way in one partition and be there in another, and

@@ -12,7 +12,7 @@ use tracing::{debug, info};
 
 use super::{OpenFailure, Opening};
 use crate::error::ReadFailure;
-use crate::events::newest_slot;
+use crate::events::newest_slot_from;
 use crate::leadership::LeaderLease;
 use crate::log_writer::{AppendError, LogWriter};
 use crate::replica::{Replica, Through};
@@ -75,7 +75,7 @@ impl Opening {
                 None if tries == TAKEOVERS_MAX => return Err(OpenFailure::Contended(PartitionId::SYSTEM.0)),
                 None => {
                     tries += 1;
-                    self.newest(PartitionId::SYSTEM).await?
+                    self.newest(PartitionId::SYSTEM, Slot(0)).await?
                 }
             };
             let epoch = Epoch(before.epoch.0 + 1);
@@ -117,7 +117,7 @@ impl Opening {
         (lease, not_before): (LeaderLease, Duration),
         seen: &mut Option<Silence>,
     ) -> Result<Option<(Slot, LogRecord)>, ReadFailure> {
-        let (slot, record) = self.newest(PartitionId::SYSTEM).await?;
+        let (slot, record) = self.newest_of_leader(lease, seen).await?;
         let free = record.body == Body::Released || record.epoch == Epoch(0);
         if !free {
             self.tell_of(record.epoch).await?;
@@ -140,6 +140,37 @@ impl Opening {
                 Ok(None)
             }
         }
+    }
+
+    /// The newest slot of the system partition. A leader that has died within a heartbeat has left a lock on the next one, which holds
+    /// a look up for longer than a lease: that is silence too, as long as the slot before can be read.
+    async fn newest_of_leader(
+        &self,
+        lease: LeaderLease,
+        seen: &mut Option<Silence>,
+    ) -> Result<(Slot, LogRecord), ReadFailure> {
+        let (system, clock) = (PartitionId::SYSTEM, &self.world.clock);
+        let Some(silence) = seen else { return self.newest(system, Slot(0)).await };
+        let known = silence.after;
+        let held_up_for_a_lease = async {
+            loop {
+                clock.sleep_until(clock.now() + lease.look()).await;
+                let read = self.world.engine.get_many(&[self.settings.space.log_key(system, known)]).await;
+                if read.is_ok()
+                    && self.world.engine.time().await.is_ok_and(|now| silence.lasts_a_lease(now, lease))
+                {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            newest = self.newest(system, known) => return newest,
+            () = held_up_for_a_lease => {}
+        }
+        // The heartbeat may turn out to be committed: only the look decides.
+        self.settle_log(system).await?;
+        self.newest(system, known).await
     }
 
     /// Tells this process who leads, if that is news.
@@ -245,7 +276,7 @@ impl Opening {
         epoch: Epoch,
     ) -> Result<Taken, OpenFailure> {
         for _ in 0..TAKEOVERS_MAX {
-            let (last, before) = self.newest(partition).await?;
+            let (last, before) = self.newest(partition, Slot(0)).await?;
             if before.body == Body::Takeover && (before.owner, before.epoch) == (owner, epoch) {
                 // Of a try before, which could not be looked at.
                 return Ok(Taken { slot: last, record: before });
@@ -268,7 +299,7 @@ impl Opening {
         slot: Slot,
         epoch: Epoch,
     ) -> Result<Taken, OpenFailure> {
-        let (last, before) = self.newest(partition).await?;
+        let (last, before) = self.newest(partition, slot).await?;
         if last != slot || before.epoch >= epoch {
             return Err(OpenFailure::Contended(partition.0));
         }
@@ -298,13 +329,14 @@ impl Opening {
             Ok(()) | Err(CommitError::Conflict { .. } | CommitError::Undetermined(_)) => {}
             Err(error) => return Err(OpenFailure::Write(error.to_string())),
         }
-        let is_newest = self.newest(partition).await? == (slot, record.clone());
+        let is_newest = self.newest(partition, last).await? == (slot, record.clone());
         Ok(is_newest.then_some(Taken { slot, record }))
     }
 
-    async fn newest(&self, partition: PartitionId) -> Result<(Slot, LogRecord), ReadFailure> {
+    /// The newest slot of a log that has reached `known`.
+    async fn newest(&self, partition: PartitionId, known: Slot) -> Result<(Slot, LogRecord), ReadFailure> {
         let snapshot = self.snapshot().await?;
-        newest_slot(snapshot.as_ref(), &self.settings.space, partition)
+        newest_slot_from(snapshot.as_ref(), &self.settings.space, (partition, known))
             .await?
             .ok_or_else(|| ReadFailure::Corrupt(format!("the log of partition {} is empty", partition.0)))
     }

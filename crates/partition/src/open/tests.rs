@@ -1,15 +1,20 @@
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::{ManualClock, SeededRandom, Shutdown, SystemClock};
+use base::{ManualClock, SeededRandom, Shutdown};
 use bytes::Bytes;
-use engine::{MemoryEngine, ReadError, Usage};
+use engine::{MemoryEngine, ReadError, Scan, ScanPage, Usage};
 
 use super::takeover::Silence;
 use super::*;
 
-/// Longer than anything here takes, which is a lease.
-const PATIENCE: Duration = Duration::from_secs(60);
+const LEASE: LeaderLease = LeaderLease { length: Duration::from_secs(2) };
+
+fn leased() -> Settings {
+    Settings { leader_lease: Some(LEASE), ..Settings::new(KeySpace::default()) }
+}
 
 /// A store that leads, on a clock that stands still: nothing happens there because it takes long.
 pub(crate) async fn leader_on(engine: Arc<dyn Engine>, leader_lease: Option<LeaderLease>) -> Store {
@@ -22,16 +27,68 @@ pub(crate) async fn leader_on(engine: Arc<dyn Engine>, leader_lease: Option<Lead
     Store::open(world, Settings { leader_lease, ..Settings::new(KeySpace::default()) }).await.unwrap()
 }
 
-/// An engine where nobody leads the region that holds `unled`: what was begun there is never settled.
-struct PartlyLed {
+/// An engine with TiKV's troubles.
+#[derive(Default)]
+struct Troubled {
     inner: MemoryEngine,
-    unled: Bytes,
+    clock: ManualClock,
+    /// Nobody leads the region of this key: what was begun there is never settled.
+    unled: Option<Bytes>,
+    /// A lock holds up all scans until something is settled.
+    is_locked: watch::Sender<bool>,
+    /// It cannot be read at all.
+    is_away: AtomicBool,
+}
+
+struct BehindLock(Box<dyn Snapshot>, watch::Receiver<bool>);
+
+#[async_trait]
+impl Snapshot for BehindLock {
+    async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        self.0.get(key).await
+    }
+
+    async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        self.0.get_many(keys).await
+    }
+
+    async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
+        self.1.clone().wait_for(|is_locked| !is_locked).await.unwrap();
+        self.0.scan(scan).await
+    }
+}
+
+impl Troubled {
+    /// A process of its own, on the engine's clock.
+    fn world(self: &Arc<Troubled>, seed: u64) -> World {
+        let (clock, random) = (Arc::new(self.clock.clone()), Arc::new(SeededRandom::new(seed)));
+        World { engine: self.clone(), clock, random, supervisor: Supervisor::new(Shutdown::new()) }
+    }
+
+    /// What `work` comes to, unless that takes more than `time`.
+    async fn within<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let late = self.clock.now() + time;
+        let passing = async {
+            while self.clock.now() < late {
+                self.clock.advance(Duration::from_millis(1));
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = passing => None,
+        }
+    }
 }
 
 #[async_trait]
-impl Engine for PartlyLed {
+impl Engine for Troubled {
     async fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
-        self.inner.snapshot().await
+        if self.is_away.load(Ordering::Relaxed) {
+            return Err(ReadError::Unavailable("away".to_owned()));
+        }
+        Ok(Box::new(BehindLock(self.inner.snapshot().await?, self.is_locked.subscribe())))
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
@@ -43,12 +100,13 @@ impl Engine for PartlyLed {
     }
 
     async fn time(&self) -> Result<Duration, ReadError> {
-        Ok(SystemClock.now())
+        Ok(self.clock.now())
     }
 
     async fn settle(&self, spans: &[KeySpan]) -> Result<(), ReadError> {
+        self.is_locked.send_replace(false);
         let holds = |span: &KeySpan| {
-            span.start <= self.unled && span.end.as_ref().is_none_or(|end| self.unled < *end)
+            self.unled.iter().any(|key| span.start <= *key && span.end.as_ref().is_none_or(|end| key < end))
         };
         if spans.iter().any(holds) { std::future::pending().await } else { Ok(()) }
     }
@@ -81,16 +139,40 @@ fn a_time_in_which_nobody_could_look_is_no_silence_of_the_leader() {
 
 #[tokio::test]
 async fn a_region_of_objects_without_a_leader_holds_up_no_takeover() {
-    let space = KeySpace::default();
-    let unled = space.object_key(b"k", Revision::FIRST);
-    let world = World {
-        engine: Arc::new(PartlyLed { inner: MemoryEngine::new(), unled }),
-        clock: Arc::new(SystemClock),
-        random: Arc::new(SeededRandom::new(1)),
-        supervisor: Supervisor::new(Shutdown::new()),
-    };
-    let leader_lease = Some(LeaderLease { length: Duration::from_secs(2) });
-    let opening = Store::open(world, Settings { leader_lease, ..Settings::new(space) });
-    let store = tokio::time::timeout(PATIENCE, opening).await.unwrap().unwrap();
+    let unled = Some(KeySpace::default().object_key(b"k", Revision::FIRST));
+    let engine = Arc::new(Troubled { unled, ..Troubled::default() });
+    let store =
+        engine.within(2 * LEASE.length, Store::open(engine.world(1), leased())).await.unwrap().unwrap();
     assert!(*store.leading().borrow());
+}
+
+/// A candidate beside a leader that writes nothing any more: its clock stands still.
+async fn beside_a_dead_leader() -> (Arc<Troubled>, [Store; 2], Candidate) {
+    let engine = Arc::new(Troubled::default());
+    let dead = leader_on(engine.clone(), Some(LEASE)).await;
+    let (store, candidate) = Store::join(engine.world(2), leased(), Presence::default()).await.unwrap();
+    (engine, [dead, store], candidate)
+}
+
+#[tokio::test]
+async fn a_leader_that_died_within_a_heartbeat_is_replaced_after_a_lease_as_any_other() {
+    let (engine, _stores, candidate) = beside_a_dead_leader().await;
+    let mut leading = pin!(candidate.lead());
+    assert_eq!(engine.within(LEASE.beat(), &mut leading).await, None);
+    engine.is_locked.send_replace(true);
+    assert_eq!(engine.within(LEASE.length - LEASE.beat(), &mut leading).await, None);
+    assert!(*engine.is_locked.borrow(), "within its lease nothing of the leader's is broken off");
+    assert_eq!(engine.within(LEASE.beat(), &mut leading).await, Some(Ok(())));
+}
+
+#[tokio::test]
+async fn a_look_that_is_held_up_while_nothing_can_be_read_is_no_silence() {
+    let (engine, _stores, candidate) = beside_a_dead_leader().await;
+    let mut leading = pin!(candidate.lead());
+    assert_eq!(engine.within(LEASE.beat(), &mut leading).await, None);
+    engine.is_locked.send_replace(true);
+    assert_eq!(engine.within(2 * LEASE.look(), &mut leading).await, None);
+    engine.is_away.store(true, Ordering::Relaxed);
+    assert_eq!(engine.within(3 * LEASE.length, &mut leading).await, None);
+    assert!(*engine.is_locked.borrow());
 }
