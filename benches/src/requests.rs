@@ -92,10 +92,11 @@ pub(crate) fn get(key: Bytes) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
 }
 
-/// A watch of all keys of a kind, from a revision on (0: from now on).
-pub(crate) fn watch(kind: Kind, start_revision: i64) -> WatchRequest {
+/// A watch of all keys of a kind, from a revision on (0: from now on), with `prev_kv` also of what they replace.
+pub(crate) fn watch(kind: Kind, start_revision: i64, prev_kv: bool) -> WatchRequest {
     let (key, range_end) = kind.bounds();
-    let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
+    let create =
+        WatchCreateRequest { key, range_end, start_revision, prev_kv, ..WatchCreateRequest::default() };
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 

@@ -39,7 +39,7 @@ enum Play {
     Pods,
     WatchFanOut,
     WatchStart,
-    Expiry,
+    Expiry { row: &'static str, lease_keys: u64 },
     Compaction,
     Start,
     Fleet,
@@ -201,11 +201,13 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     let about = "lists of all pods, whole, counted, and under 2,000 updates a second";
     add("pods", about, &pods::ROWS, 2048, Play::Pods);
     let about = "from a write to the last watcher of its prefix";
-    add("watchers", about, &["watch/1", "watch/10", "watch/100", "watch/1000"], 512, Play::WatchFanOut);
+    add("watchers", about, &watches::ROWS.map(|(row, ..)| row), 512, Play::WatchFanOut);
     let about = "watches that begin in the past";
     add("old watches", about, &["watch-start/1c"], 512, Play::WatchStart);
     let about = "updates while many keys expire";
-    add("expiry", about, &["expiry/updates"], 512, Play::Expiry);
+    for (row, lease_keys) in history::EXPIRY_ROWS {
+        add(row, about, &[row], 512, Play::Expiry { row, lease_keys });
+    }
     let about = "updates while history is compacted again and again";
     add("compaction", about, &["compaction/updates"], 512, Play::Compaction);
     let rows = ["start/clean", "start/killed"];
@@ -253,7 +255,9 @@ impl Scenario {
             Play::Pods => pods::play(stage, self.value_bytes).await,
             Play::WatchFanOut => watches::fan_out(stage, self.value_bytes).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,
-            Play::Expiry => history::expiry(stage, self.value_bytes).await,
+            Play::Expiry { row, lease_keys } => {
+                history::expiry(stage, row, lease_keys, self.value_bytes).await
+            }
             Play::Compaction => history::compaction(stage, self.value_bytes).await,
             Play::Start => starts::play(stage, self.value_bytes).await,
             Play::Fleet => fleet::play(stage, self.value_bytes).await,

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, RangeRequest, RangeResponse,
 };
@@ -18,21 +19,25 @@ use crate::requests::{EVENTS, Kind, OTHERS};
 const UPDATES_PER_SEC: f64 = 1000.0;
 const UPDATE_CLIENTS: usize = 50;
 const UPDATED_OBJECTS: u64 = 5000;
-/// Keys of one lease, as kube-apiserver bounds them.
-const LEASE_KEYS: u64 = 1000;
+/// A row, and the keys of each lease there: as many as kube-apiserver puts on one, and one, as of locks and registrations.
+pub(super) const EXPIRY_ROWS: [(&str, u64); 2] = [("expiry/updates", 1000), ("expiry/small-leases", 1)];
 /// How long an expiry is waited for, in times of the time to it.
 const EXPIRY_WAITS: u32 = 3;
 
 /// Updates while many keys expire at once.
-pub(super) async fn expiry(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
-    let row = "expiry/updates";
+pub(super) async fn expiry(
+    stage: &mut Stage<'_>,
+    row: &str,
+    lease_keys: u64,
+    value_bytes: usize,
+) -> Result<(), Error> {
     if !stage.running.system.is_store() || !stage.wants(row) {
         return Ok(());
     }
     let others = fill(stage, OTHERS, UPDATED_OBJECTS, value_bytes).await?;
     let granted = SystemClock.now();
     let after = stage.scale.expiry_after;
-    leased(stage, value_bytes).await?;
+    leased(stage, lease_keys, value_bytes).await?;
     let quiet = after.saturating_sub(SystemClock.now() - granted);
     if quiet < Duration::from_secs(2) {
         stage.note(row, "it is too slow to write the keys before they expire");
@@ -54,22 +59,21 @@ pub(super) async fn expiry(stage: &mut Stage<'_>, value_bytes: usize) -> Result<
     Ok(())
 }
 
-/// Writes keys with leases, many of them to a lease.
-async fn leased(stage: &Stage<'_>, value_bytes: usize) -> Result<(), Error> {
-    let count = stage.scale.expiring;
-    let ttl = i64::try_from(stage.scale.expiry_after.as_secs())?;
-    let mut leases = Vec::new();
-    for _ in 0..count.div_ceil(LEASE_KEYS) {
-        let request = LeaseGrantRequest { ttl, id: 0 };
-        let connection = stage.link.connection(0)?;
-        let granted: LeaseGrantResponse = connection.call(&stage.link.lease_grant, &request).await?;
-        leases.push(granted.id);
-    }
+/// Writes keys with leases, so many of them to a lease.
+async fn leased(stage: &Stage<'_>, lease_keys: u64, value_bytes: usize) -> Result<(), Error> {
+    let request = LeaseGrantRequest { ttl: i64::try_from(stage.scale.expiry_after.as_secs())?, id: 0 };
+    let grant = async |_| {
+        let granted: LeaseGrantResponse =
+            stage.link.connection(0)?.call(&stage.link.lease_grant, &request).await?;
+        Ok::<_, Error>(granted.id)
+    };
+    let grants = stream::iter(0..stage.scale.expiring.div_ceil(lease_keys)).map(grant);
+    let leases: Vec<i64> = grants.buffer_unordered(MANY).try_collect().await?;
     let (leases, events) = (Rc::new(leases), Objects::none(EVENTS, value_bytes));
     let operation = move |turn: Turn| {
         let (leases, events) = (leases.clone(), events.clone());
         async move {
-            let lease = usize::try_from(turn.number / LEASE_KEYS)?;
+            let lease = usize::try_from(turn.number / lease_keys)?;
             let Some(&lease) = leases.get(lease) else { return Ok(None) };
             events.create(&turn, lease).await?;
             Ok(Some(1))

@@ -88,11 +88,16 @@ impl Objects {
 
     /// Updates one of the client's objects.
     pub(super) async fn update(&self, turn: &Turn, clients: usize) -> Result<Option<u64>, Error> {
+        Ok(self.updated_at(turn, clients).await?.map(|_| 1))
+    }
+
+    /// As [`Objects::update`]; returns the revision.
+    pub(super) async fn updated_at(&self, turn: &Turn, clients: usize) -> Result<Option<i64>, Error> {
         let Some(number) = self.own(turn, clients) else { return Ok(None) };
         let request = requests::update(self.kind.key(number), self.value.clone(), self.revision(number));
         let revision = Self::txn(turn, request).await?;
         self.set(number, revision);
-        Ok(Some(1))
+        Ok(Some(revision))
     }
 
     /// Deletes one of the client's objects; nothing when all are deleted.

@@ -215,7 +215,7 @@ fn probing(link: &Rc<Link>, time: Duration) -> impl Future<Output = Result<Drive
 /// A watch of all pods that has begun.
 async fn opened(link: &Link, client: usize) -> Result<Stream, Error> {
     let mut stream = link.connection(client)?.begin::<WatchRequest>(&link.watch, None).await?;
-    stream.send(&watch(PODS, 0))?;
+    stream.send(&watch(PODS, 0, false))?;
     stream.next::<WatchResponse>().await?;
     Ok(stream)
 }

@@ -21,6 +21,25 @@ const WRITERS: usize = 8;
 const STREAMS_MAX: usize = 100;
 /// Updates that are there before a watch begins in the past, at the least; it also takes as long as a phase.
 const PAST_OBJECTS: u64 = 5000;
+/// Objects that are updated in turn while they are watched.
+const UPDATED_OBJECTS: u64 = 1000;
+
+/// The rows of [`fan_out`], each with its watchers and what is written.
+pub(super) const ROWS: [(&str, usize, Written); 5] = [
+    ("watch/1", 1, Written::Creates),
+    ("watch/10", 10, Written::Creates),
+    ("watch/100", 100, Written::Creates),
+    ("watch/1000", 1000, Written::Creates),
+    ("watch/updates-100", 100, Written::Updates),
+];
+
+/// What watchers are told of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Written {
+    Creates,
+    /// Each with the value before it, as kube-apiserver asks.
+    Updates,
+}
 
 /// What the watchers have received, by revision.
 struct Delivered {
@@ -61,37 +80,39 @@ pub(super) async fn fan_out(stage: &mut Stage<'_>, value_bytes: usize) -> Result
     if !stage.running.system.is_store() {
         return Ok(());
     }
-    for watchers in [1, 10, 100, 1000] {
-        let row = format!("watch/{watchers}");
-        if !stage.wants(&row) {
+    for (row, watchers, written) in ROWS {
+        if !stage.wants(row) {
             continue;
         }
+        let objects = match written {
+            Written::Creates => Objects::none(PODS, value_bytes),
+            Written::Updates => fill(stage, PODS, UPDATED_OBJECTS, value_bytes).await?,
+        };
         let delivered =
             Rc::new(Delivered { watchers, counts: RefCell::default(), waiting: RefCell::default() });
         let idle_bytes = stage.running.cost()?.map(|cost| cost.rss_bytes);
         let mut readers = JoinSet::new();
         let streams = watchers.min(STREAMS_MAX);
         for number in 0..streams {
-            let stream = opened(&stage.link, number, watchers / streams).await?;
+            let stream = opened(&stage.link, number, watchers / streams, written).await?;
             let delivered = delivered.clone();
             readers.spawn_local(async move { read(stream, &delivered).await });
         }
         let watched_bytes = stage.running.cost()?.map(|cost| cost.rss_bytes);
-        let objects = Objects::none(PODS, value_bytes);
-        let written = writing(stage, &objects, delivered);
+        let writes = writing(stage, (&objects, written), delivered);
         let driven = async {
             tokio::select! {
-                driven = written => driven,
+                driven = writes => driven,
                 Some(ended) = readers.join_next() => Err(ended?.err().unwrap_or_else(|| "a watch ended".into())),
             }
         };
-        stage.measure(&row, driven).await?;
+        stage.measure(row, driven).await?;
         // Of few watchers the memory is that of their connections.
         if watchers >= 1000
             && let (Some(idle), Some(watched)) = (idle_bytes, watched_bytes)
         {
             let each = watched.saturating_sub(idle) as f64 / watchers as f64;
-            stage.extra(&row, "RSS KiB/watcher", each / 1024.0);
+            stage.extra(row, "RSS KiB/watcher", each / 1024.0);
         }
         // The keys of the next row are others: these are gone.
         readers.shutdown().await;
@@ -102,10 +123,10 @@ pub(super) async fn fan_out(stage: &mut Stage<'_>, value_bytes: usize) -> Result
     Ok(())
 }
 
-/// Clients that create objects, and wait for each until all watchers have it.
+/// Clients that write objects, and wait for each until all watchers have it.
 fn writing(
     stage: &Stage<'_>,
-    objects: &Rc<Objects>,
+    (objects, written): (&Rc<Objects>, Written),
     delivered: Rc<Delivered>,
 ) -> impl Future<Output = Result<Driven, Error>> + use<> {
     let (link, objects) = (stage.link.clone(), objects.clone());
@@ -114,7 +135,12 @@ fn writing(
         let operation = move |turn: Turn| {
             let (objects, delivered) = (objects.clone(), delivered.clone());
             async move {
-                let (_, revision) = objects.create(&turn, 0).await?;
+                let revision = match written {
+                    Written::Creates => objects.create(&turn, 0).await?.1,
+                    Written::Updates => {
+                        objects.updated_at(&turn, WRITERS).await?.ok_or("there is nothing to update")?
+                    }
+                };
                 delivered.all_have(revision).await?;
                 Ok(Some(delivered.watchers as u64))
             }
@@ -124,10 +150,10 @@ fn writing(
 }
 
 /// A stream with so many watchers of all pods, which have begun.
-async fn opened(link: &Link, number: usize, watchers: usize) -> Result<Stream, Error> {
+async fn opened(link: &Link, number: usize, watchers: usize, written: Written) -> Result<Stream, Error> {
     let mut stream = link.connection(number)?.begin::<WatchRequest>(&link.watch, None).await?;
     for _ in 0..watchers {
-        stream.send(&watch(PODS, 0))?;
+        stream.send(&watch(PODS, 0, written == Written::Updates))?;
     }
     let mut begun = 0;
     while begun < watchers {
@@ -164,7 +190,7 @@ pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> 
     let operation = move |turn: Turn| async move {
         let link = &turn.link;
         let mut stream = link.connection(0)?.begin::<WatchRequest>(&link.watch, None).await?;
-        stream.send(&watch(OTHERS, from))?;
+        stream.send(&watch(OTHERS, from, false))?;
         let (mut events, mut last) = (0, 0);
         while last < newest {
             let response: WatchResponse = stream.next().await?.ok_or("a watch ended")?;
