@@ -28,14 +28,14 @@ struct Costs {
 
 /// Medians of three rounds with 2 servers; `send_batch` is of the difference to 7.
 const MEASURED: Costs = Costs {
-    own_write: 157.0,
-    adopt: 29.0,
-    send_batch: 51.0,
-    follow: 14.0,
-    owned_write: 167.0,
-    forward: 80.0,
-    read: 49.0,
-    ask: 6.0,
+    own_write: 91.0,
+    adopt: 23.0,
+    send_batch: 37.0,
+    follow: 8.0,
+    owned_write: 115.0,
+    forward: 51.0,
+    read: 20.0,
+    ask: 3.0,
 };
 
 /// Writes that share a batch: 300 clients on 12 partitions have no more in flight for each.
@@ -96,7 +96,7 @@ Where a fleet on TiKV ends, by a calculation over measured costs. [A test](../be
 ## What an operation costs
 
 CPU µs of each server: creates and reads of 512 B, 300 clients, 12 partitions, on the in-memory TiKV server of the tests. The
-machine has 2 cores; medians of three rounds with 2 servers:
+machine has 2 cores; `--release`, medians of three rounds with 2 servers:
 
 | who | for | µs |
 |---|---|---|
@@ -118,13 +118,13 @@ those of the TiKV server, which takes half of them, and of the clients: so more 
 
 | servers | creates a second | CPU µs for each: all servers | the leader | each other one |
 |---|---|---|---|---|
-| 1 | 3,207 | 169 | 169 | |
-| 2 | 3,370 | 228 | 143 | 85 |
-| 3 | 2,628 | 306 | 154 | 73 to 80 |
-| 4 | 2,649 | 349 | 143 | 67 to 74 |
+| 1 | 6,463 | 93 | 93 | |
+| 2 | 5,961 | 132 | 83 | 49 |
+| 3 | 5,257 | 167 | 81 | 41 |
+| 4 | 4,622 | 216 | 83 | 39 to 48 |
 
 **The CPU time for a write grows with the number of servers**, because each of them follows every event, and passes on most of
-what its clients write: 2.1 times with four servers what one takes. The leader pays more here than the calculation below has it.
+what its clients write: 2.3 times with four servers what one takes. The leader pays more here than the calculation below has it.
 It was 3.4 times, until calls that go to another server shared messages ([ADR 0022](adr/0022-calls-go-to-others-together.md)).
 
 ## Where it ends
