@@ -15,18 +15,18 @@ pub(crate) struct Commands {
     /// For what touches several.
     of_several: mpsc::Sender<Command>,
     /// See [`crate::BatchLimits::spans_partitions`].
-    share_batches: bool,
+    spans_partitions: bool,
 }
 
 impl Commands {
     /// Of no partition yet.
-    pub(crate) fn new(of_several: mpsc::Sender<Command>, share_batches: bool) -> Commands {
-        Commands { of_one: ByPlace::default(), of_several, share_batches }
+    pub(crate) fn new(of_several: mpsc::Sender<Command>, spans_partitions: bool) -> Commands {
+        Commands { of_one: ByPlace::default(), of_several, spans_partitions }
     }
 
     /// Whoever carries `txn` out, where the partitions are as `map` says.
     pub(crate) fn for_txn(&self, txn: &Txn, map: &PartitionMap) -> mpsc::Sender<Command> {
-        let place = if self.share_batches && map.count() > 1 { None } else { only_touched(txn, map) };
+        let place = if self.spans_partitions && map.count() > 1 { None } else { only_touched(txn, map) };
         place.and_then(|place| self.of_one.at(place)).unwrap_or_else(|| self.of_several.clone())
     }
 

@@ -131,7 +131,7 @@ fn play(runs: impl Iterator<Item = (u64, Options)>) -> ExitCode {
 
 /// Seeds that find what others take minutes for: these are played first. Whatever changes a run makes them seeds like any other,
 /// and then somebody should put the next one here that has found the bug.
-const FOUND_BY: [(PlantedBug, u64); 1] = [(PlantedBug::LeaseFromTheEnd, 677_557_356)];
+const FOUND_BY: [(PlantedBug, u64); 1] = [(PlantedBug::LeaseFromTheEnd, 28_006_332)];
 
 /// What the check says that a bug is there for: another one may come upon it first, and hide that this one does not look any more.
 const TOLD_AS: [(PlantedBug, &str); 3] = [

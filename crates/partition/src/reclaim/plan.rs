@@ -17,7 +17,7 @@ pub(super) struct Plan {
     pub(super) freed: Option<Slot>,
 }
 
-/// One batch. It may begin and end within a slot, as one change can have deleted any number of keys.
+/// One batch. It may begin and end within a slot, as one transaction can have deleted any number of keys.
 #[derive(Default)]
 pub(super) struct Part {
     pub(super) deletes: Vec<Bytes>,

@@ -46,13 +46,19 @@ impl Rests {
 
 /// One that shares no bytes with a request; none of one that is not worth keeping.
 fn copy_of(range: &KeyRange) -> Option<KeyRange> {
-    let copy = |key: &Bytes| (key.len() <= REST_BYTES_MAX).then(|| Bytes::copy_from_slice(key));
-    let start = Key::new(copy(range.start())?).ok()?;
-    match range.end() {
-        RangeEnd::Before(end) => Some(KeyRange::between(&start, copy(end)?)),
-        RangeEnd::Unbounded => Some(KeyRange::from(&start)),
-        RangeEnd::Single => None,
+    let end = match range.end() {
+        RangeEnd::Before(end) => Some(end),
+        RangeEnd::Unbounded => None,
+        RangeEnd::Single => return None,
+    };
+    if range.start().len() + end.map_or(0, Bytes::len) > REST_BYTES_MAX {
+        return None;
     }
+    let start = Key::new(Bytes::copy_from_slice(range.start())).ok()?;
+    Some(match end {
+        Some(end) => KeyRange::between(&start, Bytes::copy_from_slice(end)),
+        None => KeyRange::from(&start),
+    })
 }
 
 #[cfg(test)]
@@ -68,7 +74,7 @@ mod tests {
     #[test]
     fn the_newest_rests_are_remembered_within_bounds() {
         let rests = Rests::default();
-        let (range, long) = (|number| between("a", &format!("b{number}")), "c".repeat(REST_BYTES_MAX + 1));
+        let (range, long) = (|number| between("a", &format!("b{number}")), "c".repeat(REST_BYTES_MAX));
         (0..=RESTS_MAX).for_each(|number| rests.remember(REVISION, &range(number), 7));
         rests.remember(REVISION, &between("a", &long), 7);
         let known =
