@@ -83,6 +83,12 @@ impl TikvEngine {
         &self.shared
     }
 
+    pub(crate) async fn present(&self) -> Result<TikvSnapshot, ReadError> {
+        self.check_open()?;
+        let at = self.shared.timestamp().await.map_err(ReadError::Unavailable)?;
+        Ok(TikvSnapshot::new(Arc::clone(&self.shared), at))
+    }
+
     fn check_open(&self) -> Result<(), ReadError> {
         match self.shared.closed() {
             Some(reason) => Err(ReadError::Closed(reason)),
@@ -94,9 +100,11 @@ impl TikvEngine {
 #[async_trait]
 impl Engine for TikvEngine {
     async fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
-        self.check_open()?;
-        let at = self.shared.timestamp().await.map_err(ReadError::Unavailable)?;
-        Ok(Box::new(TikvSnapshot::new(Arc::clone(&self.shared), at)))
+        Ok(Box::new(self.present().await?))
+    }
+
+    async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        self.present().await?.get_unchanging(keys).await
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {

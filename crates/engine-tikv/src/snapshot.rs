@@ -24,6 +24,24 @@ impl TikvSnapshot {
         TikvSnapshot { shared, at }
     }
 
+    /// The values of records that never change. One that is found is right however old the snapshot has become, so PD is asked
+    /// for the time only when one is missing.
+    pub(crate) async fn get_unchanging(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let values = self.values_of(keys).await?;
+        if values.iter().any(Option::is_none) {
+            self.shared.check_age(&self.at).await?;
+        }
+        Ok(values)
+    }
+
+    async fn values_of(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let mut wanted = keys.to_vec();
+        wanted.sort();
+        wanted.dedup();
+        let found = self.read_portions(&wanted).await?;
+        Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
+    }
+
     /// The records with these keys, in portions, some of them at the same time.
     async fn read_portions(&self, keys: &[Bytes]) -> Result<HashMap<Bytes, Bytes>, ReadError> {
         let mut found = HashMap::with_capacity(keys.len());
@@ -73,12 +91,9 @@ impl Snapshot for TikvSnapshot {
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        let mut wanted = keys.to_vec();
-        wanted.sort();
-        wanted.dedup();
-        let found = self.read_portions(&wanted).await?;
+        let values = self.values_of(keys).await?;
         self.shared.check_age(&self.at).await?;
-        Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
+        Ok(values)
     }
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {

@@ -13,7 +13,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::Reclaimed;
-use layout::object::{Object, encode_deleted};
+use layout::object::encode_deleted;
 use layout::{KeySpace, Span};
 use model::{Change, ChangeKind, Event, KeyRange, Revision};
 
@@ -353,37 +353,6 @@ impl Shared {
         let span = self.space.log_span(partition, first);
         let found = one_slot(snapshot, &self.space, span, Direction::Forward).await?;
         found.ok_or_else(|| missing_slot(partition, first))
-    }
-
-    /// The version that the event replaced, encoded; `None` where there was none.
-    pub(crate) async fn previous(&self, event: &Arc<Event>) -> Result<Option<Bytes>, ReadFailure> {
-        if event.change.previous.is_none() {
-            return Ok(None);
-        }
-        if let Some(previous) = event.previous() {
-            return Ok(Some(previous));
-        }
-        let object_key = self.space.object_key(event.change.key.as_slice(), event.change.previous);
-        if let Some(previous) = self.values.cached(&object_key) {
-            self.previous.keep(event, previous.clone());
-            return Ok(Some(previous));
-        }
-        let snapshot = self.engine.snapshot().await?;
-        let Some(record) = snapshot.get(&object_key).await? else {
-            // The newest state that it belongs to is the one before the event.
-            let at = event.change.revision.previous();
-            return Err(self.values.explain_absence(snapshot.as_ref(), &object_key, at).await);
-        };
-        match self.space.decode_object(&object_key, &record)? {
-            Object::Put(previous) => {
-                self.previous.keep(event, previous.clone());
-                Ok(Some(previous))
-            }
-            Object::Tombstone => {
-                let key = object_key.escape_ascii();
-                Err(ReadFailure::Corrupt(format!("the object record {key} should hold a value")))
-            }
-        }
     }
 }
 

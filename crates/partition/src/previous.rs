@@ -7,6 +7,10 @@ use bytes::Bytes;
 use model::Event;
 use parking_lot::Mutex;
 
+use crate::error::ReadFailure;
+use crate::reader::put_in;
+use crate::state::Shared;
+
 /// The newest events keep what they replaced up to so many bytes, with their own: whoever watches them asks at about the same
 /// time. One event keeps it in any case.
 const PREVIOUS_BYTES_MAX: usize = 16 << 20;
@@ -23,7 +27,7 @@ struct Kept {
 
 impl PreviousVersions {
     /// Has the event keep the version that it replaced, until others have taken its place.
-    pub(crate) fn keep(&self, event: &Arc<Event>, replaced: Bytes) {
+    fn keep(&self, event: &Arc<Event>, replaced: Bytes) {
         let weight = event.weight() + replaced.len();
         let mut kept = self.0.lock();
         if !event.keep_previous(replaced) {
@@ -38,6 +42,58 @@ impl PreviousVersions {
             oldest.forget_previous();
             kept.bytes -= weight;
         }
+    }
+}
+
+impl Shared {
+    /// The version that the event replaced, encoded; `None` where there was none.
+    pub(crate) async fn previous(&self, event: &Arc<Event>) -> Result<Option<Bytes>, ReadFailure> {
+        if event.change.previous.is_none() {
+            return Ok(None);
+        }
+        let object_key = match self.previous_in_memory(event) {
+            Ok(previous) => return Ok(Some(previous)),
+            Err(object_key) => object_key,
+        };
+        let records = self.engine.get_many(std::slice::from_ref(&object_key)).await?;
+        let Some(record) = records.into_iter().next().flatten() else {
+            // The newest state that it belongs to is the one before the event.
+            let (snapshot, at) = (self.engine.snapshot().await?, event.change.revision.previous());
+            return Err(self.values.explain_absence(snapshot.as_ref(), &object_key, at).await);
+        };
+        let previous = put_in(&self.space, &object_key, &record)?;
+        self.previous.keep(event, previous.clone());
+        Ok(Some(previous))
+    }
+
+    /// Has these events keep what they replaced, with one read of the engine at most. What is gone or damaged is left to
+    /// [`Shared::previous`], which says so.
+    pub(crate) async fn look_up_previous(&self, events: &[Arc<Event>]) -> Result<(), ReadFailure> {
+        let replacing = events.iter().filter(|event| !event.change.previous.is_none());
+        let (missing, object_keys): (Vec<_>, Vec<_>) =
+            replacing.filter_map(|event| Some((event, self.previous_in_memory(event).err()?))).unzip();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let records = self.engine.get_many(&object_keys).await?;
+        for ((event, object_key), record) in missing.into_iter().zip(&object_keys).zip(records) {
+            if let Some(Ok(previous)) = record.map(|record| put_in(&self.space, object_key, &record)) {
+                // Among others it may share memory with them.
+                self.previous.keep(event, Bytes::copy_from_slice(&previous));
+            }
+        }
+        Ok(())
+    }
+
+    /// The version that the event replaced, or else the key of its object record.
+    fn previous_in_memory(&self, event: &Arc<Event>) -> Result<Bytes, Bytes> {
+        if let Some(previous) = event.previous() {
+            return Ok(previous);
+        }
+        let object_key = self.space.object_key(event.change.key.as_slice(), event.change.previous);
+        let previous = self.values.cached(&object_key).ok_or(object_key)?;
+        self.previous.keep(event, previous.clone());
+        Ok(previous)
     }
 }
 

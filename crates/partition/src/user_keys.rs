@@ -314,6 +314,12 @@ impl UserKeys {
         self.shared.previous(event).await
     }
 
+    /// Reads together what these events replaced, so that [`UserKeys::previous`] has it at hand for a while. What is gone or damaged is no
+    /// error here. The caller bounds their number.
+    pub async fn look_up_previous(&self, events: &[Arc<Event>]) -> Result<(), ReadFailure> {
+        self.shared.look_up_previous(events).await
+    }
+
     /// Waits until what a compaction at `revision` has freed is gone.
     pub async fn reclaimed(&self, revision: Revision) {
         for room in self.rooms.all() {

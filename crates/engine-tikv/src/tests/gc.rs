@@ -51,6 +51,18 @@ async fn a_snapshot_of_more_than_half_the_lifetime_fails_instead_of_missing_keys
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn who_slept_over_a_read_of_unchanging_records_believes_what_is_found_and_no_absence() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let engine = cluster.connect_with(config(&cluster)).await;
+    engine.commit(put(&cluster, "a", "for ever")).await.unwrap();
+    let snapshot = engine.present().await.unwrap();
+    cluster.admin("/advance?ms=51000").await;
+    assert_eq!(snapshot.get_unchanging(&[cluster.key("a")]).await, Ok(vec![Some("for ever".into())]));
+    let with_absent = snapshot.get_unchanging(&[cluster.key("a"), cluster.key("b")]).await;
+    assert!(matches!(with_absent, Err(ReadError::Unavailable(_))), "{with_absent:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn versions_older_than_the_lifetime_go_and_no_others() {
     let Some(cluster) = Cluster::with_faults() else { return };
     let engine = cluster.connect_with(config(&cluster)).await;

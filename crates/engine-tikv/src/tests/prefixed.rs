@@ -66,6 +66,11 @@ impl Engine for Prefixed {
         Ok(Box::new(PrefixedSnapshot { snapshot, prefix: self.prefix.clone() }))
     }
 
+    async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let keys: Vec<Bytes> = keys.iter().map(|key| under(&self.prefix, key)).collect();
+        self.engine.get_many(&keys).await
+    }
+
     async fn commit(&self, mut batch: Batch) -> Result<(), CommitError> {
         for write in &mut batch.writes {
             match write {

@@ -19,6 +19,30 @@ pub(crate) async fn counting_reads<T>(machine: &Machine, work: impl Future<Outpu
     (work.await, machine.engine.counts().delayed - before)
 }
 
+#[tokio::test]
+async fn what_many_events_replaced_takes_as_few_reads_as_what_one_did() {
+    let reads = async |count: usize| {
+        let machine = Machine::start(forgetful()).await;
+        for value in ["old", "new"] {
+            for number in 0..count {
+                machine.put(&format!("k{number}"), value).await;
+            }
+        }
+        let keys = &machine.store.keys;
+        let events = keys.events(Revision::FIRST, &KeyRange::all()).await.unwrap().events;
+        let all_replaced = async {
+            keys.look_up_previous(&events).await.unwrap();
+            for (put, replacing) in events.iter().zip(&events[count..]) {
+                assert_eq!(keys.previous(put).await, Ok(None));
+                assert_eq!(keys.previous(replacing).await, Ok(Some(put.key_value.clone())));
+            }
+        };
+        assert_eq!(events.len(), 2 * count);
+        counting_reads(&machine, all_replaced).await.1
+    };
+    assert_eq!(reads(16).await, reads(1).await);
+}
+
 /// Who looks for a slot halves the whole log, and asks the engine each time.
 #[tokio::test]
 async fn a_step_through_the_logs_goes_on_where_the_one_before_has_ended() {

@@ -2,7 +2,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use model::{Event, EventBatch, KeyRange, Revision};
 use partition::{Follower, ReadFailure, UserKeys};
 use prometheus_client::metrics::counter::Counter;
@@ -40,10 +39,8 @@ impl History for PartitionHistory {
     }
 
     async fn look_up(&self, events: &[Arc<Event>]) -> Option<HistoryError> {
-        // Each event keeps what it replaced for whoever asks next.
-        let found = join_all(events.iter().map(|event| self.keys.previous(event))).await;
-        let mut failures = found.into_iter().filter_map(Result::err).map(history_error);
-        failures.find(|failure| matches!(failure, HistoryError::Unavailable(_)))
+        let failure = self.keys.look_up_previous(events).await.err().map(history_error);
+        failure.filter(|failure| matches!(failure, HistoryError::Unavailable(_)))
     }
 
     async fn previous(&self, event: &Arc<Event>) -> Result<Option<Bytes>, HistoryError> {

@@ -1,14 +1,11 @@
-use std::time::Duration;
-
 use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
 use engine::MemoryEngine;
-use engine::fault::{Delay, FaultEngine, FaultRates};
+use engine::fault::{FaultEngine, FaultRates};
 use layout::KeySpace;
 use model::{Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, Txn};
 use partition::{Settings, Store, World};
 use prost::Message;
 use proto::spliced::{Event, WatchResponse};
-use tokio::sync::Barrier;
 use watch::History;
 
 use super::driver::fragments;
@@ -53,15 +50,9 @@ fn put(number: usize) -> Op {
 }
 
 #[tokio::test]
-async fn what_several_events_replaced_is_read_at_the_same_time() {
+async fn what_several_events_replaced_is_read_together() {
     const EVENTS: usize = 32;
-    // No read goes on before there are as many as events.
-    let all_read = Arc::new(Barrier::new(EVENTS));
-    let delay: Delay = Arc::new(move |_| {
-        let all_read = all_read.clone();
-        Box::pin(async move { _ = all_read.wait().await })
-    });
-    let engine = Arc::new(FaultEngine::with_delay(Arc::new(MemoryEngine::new()), delay));
+    let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
     let world = World {
         engine: engine.clone(),
         clock: Arc::new(ManualClock::default()),
@@ -74,8 +65,10 @@ async fn what_several_events_replaced_is_read_at_the_same_time() {
     keys.txn(puts()).await.unwrap();
     let replaced_at = keys.txn(puts()).await.unwrap().revision;
     let events = keys.events(replaced_at, &KeyRange::all()).await.unwrap().events;
+    // Takes no time here, and is counted.
     engine.inject(FaultRates { delayed: 1000, ..FaultRates::default() }, 1);
     let history = PartitionHistory::new(keys);
-    tokio::time::timeout(Duration::from_secs(60), history.look_up(&events)).await.unwrap();
+    assert_eq!(history.look_up(&events).await, None);
+    assert_eq!(engine.counts().delayed, 2, "a snapshot, and one read of it");
     assert!(events.len() == EVENTS && events.iter().all(|event| event.previous().is_some()));
 }
