@@ -3,6 +3,7 @@ mod tests;
 mod versions;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -19,6 +20,7 @@ const CLOSED: &str = "the memory engine was closed";
 /// deleted; what only they need is dropped with them.
 pub struct MemoryEngine {
     shared: Arc<RwLock<State>>,
+    time: Option<Box<dyn Fn() -> Duration + Send + Sync>>,
 }
 
 struct State {
@@ -36,7 +38,13 @@ impl MemoryEngine {
     /// with [`CommitError::NoSpace`], while batches that reclaim always pass.
     pub fn with_capacity_bytes(capacity_bytes: u64) -> MemoryEngine {
         let state = State { versions: Versions::new(capacity_bytes), closed: false };
-        MemoryEngine { shared: Arc::new(RwLock::new(state)) }
+        MemoryEngine { shared: Arc::new(RwLock::new(state)), time: None }
+    }
+
+    /// The same with a clock for [`Engine::time`], as an engine has that several processes share.
+    #[must_use]
+    pub fn with_time(self, time: impl Fn() -> Duration + Send + Sync + 'static) -> MemoryEngine {
+        MemoryEngine { time: Some(Box::new(time)), ..self }
     }
 }
 
@@ -59,6 +67,11 @@ impl Engine for MemoryEngine {
         state.open_for_read()?;
         let at = state.versions.pin();
         Ok(Box::new(MemorySnapshot { shared: Arc::clone(&self.shared), at }))
+    }
+
+    async fn time(&self) -> Result<Duration, ReadError> {
+        let time = self.time.as_ref().map(|time| time());
+        time.ok_or_else(|| ReadError::Unavailable("this memory engine was given no clock".to_owned()))
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {

@@ -1,6 +1,8 @@
 //! Whether this process still is the one that owns the store: what must be asked before anything is answered that no
 //! commit has proved.
 
+mod outages;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use thiserror::Error;
 use tracing::warn;
 
 use crate::events::newest_slot_from;
+pub use outages::Outages;
 
 /// How many heartbeats a lease has room for: one may be late or lost.
 pub(crate) const BEATS_PER_LEASE: u32 = 4;
@@ -73,6 +76,7 @@ struct Leased {
     full_after: Mutex<Option<Slot>>,
     /// How long the last record of the system partition took.
     record_took: Mutex<Duration>,
+    outages: Outages,
 }
 
 impl Leased {
@@ -98,6 +102,7 @@ impl Leadership {
                 until: Mutex::new(None),
                 full_after: Mutex::new(None),
                 record_took: Mutex::default(),
+                outages: Outages::default(),
             })
         });
         Leadership { leased }
@@ -171,6 +176,17 @@ impl Leadership {
     /// process. Zero where there are no others.
     pub(crate) fn record_took(&self) -> Duration {
         self.leased.as_ref().map_or(Duration::ZERO, |leased| *leased.record_took.lock())
+    }
+
+    /// Notes when, by the machine's clock, a record of the system partition has become durable.
+    pub(crate) fn note_durable(&self, now: Duration) {
+        if let Some(leased) = &self.leased {
+            leased.outages.recorded(now, leased.lease.length);
+        }
+    }
+
+    pub(crate) fn outages(&self) -> Outages {
+        self.leased.as_ref().map(|leased| leased.outages.clone()).unwrap_or_default()
     }
 
     /// Nothing is confirmed any more: the next record invites others to take over. `false` when there are no others.

@@ -71,7 +71,7 @@ pub use error::{ReadFailure, SystemFailure, TxnFailure};
 pub use events::EventsPage;
 pub use import::{Import, ImportFailure};
 pub use layout::meta::Leader;
-pub use leadership::{LeaderLease, NotConfirmed};
+pub use leadership::{LeaderLease, NotConfirmed, Outages};
 pub use log_reader::{Content, LogFailure, LogHead, LogItem, LogPage, LogReader};
 pub use migration::{Arrival, Copied, Ending, Migration, MigrationFailure, Page, Ready};
 pub use open::{BatchLimits, Candidate, OpenFailure, Presence, Settings, Store, World};

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::complaints::Complaints;
 use crate::error::SystemFailure;
 use crate::evaluate::Leases;
-use crate::leadership::{Leadership, NotConfirmed};
+use crate::leadership::{Leadership, NotConfirmed, Outages};
 use crate::role::Role;
 use crate::state::Compacted;
 use crate::user_keys::UserKeys;
@@ -175,6 +175,11 @@ impl System {
             return Err(NotConfirmed::NoLeader("this server does not lead".to_owned()));
         }
         self.leadership.confirm().await
+    }
+
+    /// The times in which this process has led without being able to write, also those to come.
+    pub fn outages(&self) -> Outages {
+        self.leadership.outages()
     }
 
     /// Tells `follower` of every change from now on.

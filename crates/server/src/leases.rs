@@ -1,6 +1,8 @@
 //! Leases: the table of deadlines, fed by the system partition, and the task that ends what has expired.
 
 mod driver;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use layout::system::LeaseRecord;
 use lease::{LeaseState, LeaseTable, Renewal, TimeLeft};
 use model::{LeaseId, LeaseTtl};
 use parking_lot::Mutex;
-use partition::{Store, System, SystemFollower};
+use partition::{Outages, Store, System, SystemFollower};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tonic::Status;
 use tracing::warn;
@@ -48,6 +50,7 @@ struct Shared {
     woken: Notify,
     loaded: watch::Sender<bool>,
     clock: Arc<dyn Clock>,
+    outages: Outages,
     metrics: Metrics,
 }
 
@@ -69,8 +72,8 @@ impl Leases {
     ) -> (Leases, impl Future<Output = Result<(), Failure>> + use<>) {
         let (requests, requested) = mpsc::channel(REQUESTS_MAX);
         let loaded = watch::Sender::new(false);
-        let shared =
-            Arc::new(Shared { book: Mutex::default(), woken: Notify::new(), loaded, clock, metrics });
+        let (book, outages) = (Mutex::default(), store.system.outages());
+        let shared = Arc::new(Shared { book, woken: Notify::new(), loaded, clock, outages, metrics });
         store.system.follow(shared.clone());
         let mut leading = store.leading();
         if *leading.borrow_and_update() {
@@ -106,7 +109,7 @@ impl Leases {
         let clock = &self.shared.clock;
         let (renewal, ended) = {
             let mut book = self.shared.book.lock();
-            let renewal = book.table.renew(lease, clock.now());
+            let renewal = book.table.renew(lease, self.shared.now());
             let ended =
                 (renewal == Renewal::Revoking).then(|| book.ends.entry(lease).or_default().subscribe());
             (renewal, ended)
@@ -152,7 +155,7 @@ impl Leases {
     /// What is left of a lease.
     pub(crate) async fn remaining(&self, lease: LeaseId) -> Result<Option<TimeLeft>, Status> {
         self.confirm().await?;
-        Ok(self.shared.book.lock().table.remaining(lease, self.shared.clock.now()))
+        Ok(self.shared.book.lock().table.remaining(lease, self.shared.now()))
     }
 
     /// All leases, those with the least time left first.
@@ -168,6 +171,13 @@ impl Leases {
 }
 
 impl Shared {
+    /// The time that leases go by. It stands still during an outage of the engine: nobody can keep a lease alive then, and all
+    /// that are shorter than it would end together when it is over.
+    fn now(&self) -> Duration {
+        let now = self.clock.now();
+        now.saturating_sub(self.outages.total(now))
+    }
+
     /// Takes in the leases that there are, once.
     fn load(&self, store: &Store) {
         if *self.loaded.borrow() {
@@ -181,7 +191,7 @@ impl Shared {
                 let state = if record.revoking { LeaseState::Revoking } else { LeaseState::Live };
                 Some((lease, ttl_of(record)?, state))
             });
-            book.table = LeaseTable::load(entries, self.clock.now());
+            book.table = LeaseTable::load(entries, self.now());
         }
         self.loaded.send_replace(true);
     }
@@ -189,7 +199,7 @@ impl Shared {
 
 impl SystemFollower for Shared {
     fn applied(&self, changes: &[SystemChange]) {
-        let now = self.clock.now();
+        let now = self.now();
         let mut book = self.book.lock();
         for change in changes {
             match *change {

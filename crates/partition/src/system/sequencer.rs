@@ -220,6 +220,7 @@ impl SystemSequencer {
             self.leadership.note_no_space(self.log.end().0, reason);
         }
         let slot = appended?;
+        self.leadership.note_durable(self.log.now());
         self.leadership.extend(begun).await;
         self.trail.push(slot, Holds::Changes);
         Ok(())

@@ -108,10 +108,10 @@ impl Driver {
         }
     }
 
-    /// Begins to revoke what is due, as far as the pace permits. Returns when the next lease is due; none while
+    /// Begins to revoke what is due, as far as the pace permits. Returns when the next lease is due at the earliest; none while
     /// there is no room for it.
     fn expire(&mut self) -> Option<Duration> {
-        let now = self.shared.clock.now();
+        let now = self.shared.now();
         let (due, next) = {
             let mut book = self.shared.book.lock();
             let due = book.table.expire_due(now, self.pace.room());
@@ -127,7 +127,8 @@ impl Driver {
             self.shared.metrics.leases.expired.inc();
             self.begin(lease, UnderWay { expired: true, by: None, joined: Vec::new() });
         }
-        next.filter(|_| self.pace.room() > 0)
+        let next = next.filter(|_| self.pace.room() > 0)?;
+        Some(next.saturating_add(self.shared.outages.total(self.shared.clock.now())))
     }
 
     fn requested(&mut self, Request { lease, answer }: Request) {
@@ -183,7 +184,7 @@ impl Driver {
         *failures = failures.saturating_add(1);
         let error = status.message();
         warn!(lease_id = %lease, error, retry_after = ?wait, "a lease could not be revoked");
-        let again = self.shared.clock.now() + wait;
+        let again = self.shared.now() + wait;
         self.shared.book.lock().table.requeue(lease, again);
     }
 }
