@@ -186,7 +186,25 @@ mod fleet {
         let written = futures_util::future::join_all(tasks.into_iter().flatten()).await;
         check(&channels[2], first, written.into_iter().map(Result::unwrap).collect()).await;
         let told = writers::all_events(&mut early).await;
-        assert!(told.windows(2).all(|pair| pair[0].0 < pair[1].0), "in order, none twice");
+        let told_later = writers::all_events(&mut watch_range(&channels[0], "/", "0", first).await).await;
+        assert_eq!(told, told_later, "who watched all the time has missed nothing");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_has_many_keys_is_split_by_itself_between_two_namespaces() {
+        let cluster = Cluster::start();
+        let members = members_with(&cluster, ["a", "b"], &[PATIENT, "--partition-split-keys=29"]).await;
+        let channel = members[1].connect().await;
+        for (namespace, pods) in [("one", 10), ("other", 20)] {
+            for pod in 0..pods {
+                put(&channel, &format!("/registry/pods/{namespace}/{pod}"), "").await.unwrap();
+            }
+        }
+        while owners(&members[1].address).len() < 2 {
+            pause().await;
+        }
+        let (_, border, ..) = listed(&members[0].address).into_iter().find(|of| of.0 == 2).unwrap();
+        assert_eq!(border, "/registry/pods/other/", "though the middle lies within it");
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -21,6 +21,7 @@ use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::{BitXor, ControlFlow};
 
+use bytes::Bytes;
 use model::{Change, ChangeKind, Key, KeyMeta, KeyRange, Revision};
 
 use block::Block;
@@ -84,18 +85,20 @@ impl Index {
         })
     }
 
-    /// A key of `range` with about as many below as above, as of `revision`; none where there are fewer than two.
-    pub(crate) fn middle(&self, range: &KeyRange, revision: Revision) -> Option<Key> {
-        let half = self.count(range, revision) / 2;
-        let mut below = 0;
-        for (block, count) in self.counts(range, revision).filter(|_| half > 0) {
-            if below + count > half {
-                let key = block.keys_in(range, revision).nth(half - below)?;
-                return Key::new(bytes::Bytes::copy_from_slice(key)).ok();
+    /// At most `count_max` keys of `range` as of `revision`, from its first one on, with equally many between any two.
+    pub(crate) fn sample(&self, range: &KeyRange, revision: Revision, count_max: usize) -> Vec<Bytes> {
+        let step = self.count(range, revision).div_ceil(count_max.max(1)).max(1);
+        let (mut sample, mut below) = (Vec::new(), 0);
+        for (block, count) in self.counts(range, revision) {
+            let skipped = sample.len() * step - below;
+            if skipped < count {
+                sample.extend(
+                    block.keys_in(range, revision).skip(skipped).step_by(step).map(Bytes::copy_from_slice),
+                );
             }
             below += count;
         }
-        None
+        sample
     }
 
     /// Shows the keys of `range` that exist as of `revision` to `visit`, in order, until it breaks.

@@ -161,10 +161,10 @@ impl UserKeys {
         newest.map(|event| event.change.key.bytes()).filter(|key| range.contains(key)).cloned().collect()
     }
 
-    /// A key in the middle of the partition at this place, by the number of its keys.
-    pub fn middle_of(&self, place: usize) -> Option<Key> {
+    /// At most `count_max` keys of the partition at this place, in order, with equally many between any two.
+    pub fn sample_of(&self, place: usize, count_max: usize) -> Vec<Bytes> {
         let range = self.shared.look_up(|map| map.range(place));
-        self.shared.state.read().index.middle(&range, self.shared.published())
+        self.shared.state.read().index.sample(&range, self.shared.published(), count_max)
     }
 
     /// Looks up what the partitions are now, when somebody says that there are so many.

@@ -524,7 +524,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "0",
         family: Family::Own,
         summary: "Split a partition by itself above so many keys; 0 is never",
-        detail: "As `--partition-split-writes`, in the middle of the keys. Every server knows all keys in any case, so that \
+        detail: "As `--partition-split-writes`, by the keys that are there. Every server knows all keys in any case, so that \
                  this spreads only what is written to them later.",
         set: |config, value| {
             values::number(value, 0..=SPLIT_ABOVE_MAX).map(|keys| config.split_above.keys = keys)

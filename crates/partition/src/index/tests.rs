@@ -66,6 +66,9 @@ fn assert_tells(index: &Index, state: &BTreeMap<Key, KeyMeta>, revision: Revisio
             .collect();
         assert_eq!(listed(index, &range, revision), expected, "{range:?} at {revision}");
         assert_eq!(index.count(&range, revision), expected.len(), "{range:?} at {revision}");
+        let every_nth = expected.iter().step_by(expected.len().div_ceil(7).max(1));
+        let sample: Vec<_> = every_nth.map(|(key, _)| key.bytes().clone()).collect();
+        assert_eq!(index.sample(&range, revision, 7), sample, "{range:?} at {revision}");
     }
     assert_eq!(index.at(key(bounds.0).as_slice(), revision), state.get(&key(bounds.0)).copied());
 }

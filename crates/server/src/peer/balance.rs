@@ -45,6 +45,8 @@ const SPLIT_AGAIN_AFTER: Duration = Duration::from_secs(30);
 const SPLITS_PER_SERVER_MAX: usize = 8;
 /// So many of the newest changes tell where to split.
 const CHANGES_LOOKED_AT: usize = 8192;
+/// Or so many of a partition's keys.
+const KEYS_LOOKED_AT: usize = 1024;
 
 /// When partitions are split by themselves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,12 +211,10 @@ impl Balance {
         }
         let counted = (0..keys.partition_count()).map(|place| (keys.keys_of(place) as u64, place)).max();
         let largest = counted.filter(|(count, _)| *count > keys_max);
-        let Some((count, middle)) = largest.and_then(|(count, place)| Some((count, keys.middle_of(place)?)))
-        else {
-            return false;
-        };
-        info!(keys = count, border = %middle, "a partition is split, because it has many keys");
-        self.split(middle);
+        let Some((count, place)) = largest else { return false };
+        let Some(border) = border::border(keys.sample_of(place, KEYS_LOOKED_AT)) else { return false };
+        info!(keys = count, %border, "a partition is split, because it has many keys");
+        self.split(border);
         true
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use model::Key;
 
-/// Each side gets at least one in so many of the changes, or the split would help little.
+/// Each side gets at least one in so many of the changes or keys, or the split would help little.
 const SHARE_MIN_ONE_IN: usize = 4;
 
 /// As [`border`], of keys in the order in which they were changed: none unless both sides were written early and late. Keys that
@@ -18,13 +18,13 @@ pub(super) fn lasting_border(changed: &[Bytes]) -> Option<Key> {
     (has_both_sides(one_half) && has_both_sides(other_half)).then_some(border)
 }
 
-/// The key before which to split a partition in which these keys were changed, each as often as it is there: so that both sides
+/// The key before which to split a partition that these keys stand for, each as often as it is there: so that both sides
 /// get a fair share, and between two resources or namespaces where that is possible. None where nearly all is one key.
-fn border(mut changed: Vec<Bytes>) -> Option<Key> {
-    changed.sort_unstable();
-    let count = changed.len();
+pub(super) fn border(mut keys: Vec<Bytes>) -> Option<Key> {
+    keys.sort_unstable();
+    let count = keys.len();
     let is_fair = |below: usize| below.min(count - below) * SHARE_MIN_ONE_IN >= count;
-    let neighbours = changed.iter().zip(changed.iter().skip(1)).zip(1..);
+    let neighbours = keys.iter().zip(keys.iter().skip(1)).zip(1..);
     let borders = neighbours.filter(|((lower, upper), below)| lower != upper && is_fair(*below));
     let ranked = borders.map(|((lower, upper), below)| {
         let border = highest_between(lower, upper);
