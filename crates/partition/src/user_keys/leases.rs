@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use model::LeaseId;
+use model::{Key, KeyRange, LeaseId};
 
 use super::{ROOM_BYTES_PER_PERMIT, UserKeys};
 use crate::error::TxnFailure;
@@ -23,6 +23,11 @@ impl UserKeys {
     pub fn attached(&self, lease: LeaseId) -> Vec<Bytes> {
         let state = self.shared.state.read();
         state.attachments.of(lease).map(|key| key.bytes().clone()).collect()
+    }
+
+    /// The first key in `range` that hangs on `lease`.
+    pub fn first_attached(&self, lease: LeaseId, range: &KeyRange) -> Option<Key> {
+        self.shared.state.read().attachments.within(lease, range).next().cloned()
     }
 
     /// How many keys hang on `lease`.

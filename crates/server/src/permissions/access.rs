@@ -2,6 +2,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use model::{DeleteOp, Key, KeyRange, LeaseId, Op, PutLease, PutOp, Txn};
+use partition::UserKeys;
 use tonic::Status;
 
 use super::rules::Rights;
@@ -16,18 +17,6 @@ pub(crate) enum Access {
     Rights(Arc<Rights>),
     /// Nothing: there is no entry.
     Nothing,
-}
-
-/// Who knows which keys hang on a lease.
-pub(crate) trait Attached {
-    /// The keys of a lease.
-    fn attached(&self, lease: LeaseId) -> Vec<Bytes>;
-}
-
-impl Attached for partition::UserKeys {
-    fn attached(&self, lease: LeaseId) -> Vec<Bytes> {
-        partition::UserKeys::attached(self, lease)
-    }
 }
 
 impl Access {
@@ -90,29 +79,39 @@ impl Access {
     }
 
     /// Revoking or renewing a lease, or hanging a key on it: whoever may write all keys that hang on it already.
-    pub(crate) fn write_lease(&self, lease: LeaseId, keys: &dyn Attached) -> Result<(), Status> {
+    pub(crate) fn write_lease(&self, lease: LeaseId, keys: &UserKeys) -> Result<(), Status> {
         match self {
             Access::Rights(rights) if !rights.admin => {
-                let all = || keys.attached(lease).into_iter().all(|key| rights.write.hold(&single(key)));
                 self.grant()?;
-                Access::if_so(all())
+                Access::if_so(rights.write.hold_all(|range| keys.first_attached(lease, range)))
             }
             other => other.grant(),
         }
     }
 
     /// Asking about a lease: whoever may read all keys that hang on it.
-    pub(crate) fn read_lease(&self, lease: LeaseId, keys: &dyn Attached) -> Result<(), Status> {
+    pub(crate) fn read_lease(&self, lease: LeaseId, keys: &UserKeys) -> Result<(), Status> {
         match self {
             Access::Rights(rights) if !rights.admin => {
-                Access::if_so(keys.attached(lease).into_iter().all(|key| rights.read.hold(&single(key))))
+                Access::if_so(rights.read.hold_all(|range| keys.first_attached(lease, range)))
             }
             other => other.ask(),
         }
     }
 
+    /// Being told these keys of a lease, which are in order.
+    pub(crate) fn read_attached(&self, keys: &[Bytes]) -> Result<(), Status> {
+        match self {
+            Access::Rights(rights) if !rights.admin => Access::if_so(rights.read.hold_all(|range| {
+                let first = keys.get(keys.partition_point(|key| key < range.start()))?;
+                Key::new(first.clone()).ok()
+            })),
+            other => other.ask(),
+        }
+    }
+
     /// A transaction: all its conditions, and all operations of both branches, however deep.
-    pub(crate) fn run(&self, txn: &Txn, keys: &dyn Attached) -> Result<(), Status> {
+    pub(crate) fn run(&self, txn: &Txn, keys: &UserKeys) -> Result<(), Status> {
         if let Access::Everything = self {
             return Ok(());
         }
@@ -132,7 +131,7 @@ impl Access {
         Ok(())
     }
 
-    fn put(&self, put: &PutOp, keys: &dyn Attached) -> Result<(), Status> {
+    fn put(&self, put: &PutOp, keys: &UserKeys) -> Result<(), Status> {
         let range = KeyRange::single(&put.key);
         self.write(&range)?;
         if put.return_previous {
@@ -148,8 +147,4 @@ impl Access {
         self.write(&delete.range)?;
         if delete.return_previous { self.read(&delete.range) } else { Ok(()) }
     }
-}
-
-fn single(key: Bytes) -> KeyRange {
-    KeyRange::single(&Key::new(key).expect("a key that is stored is one"))
 }

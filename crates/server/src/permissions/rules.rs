@@ -1,7 +1,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use model::{KeyRange, RangeEnd};
+use model::{Key, KeyRange, RangeEnd};
 use toml::{Table, Value};
 
 use super::access::Access;
@@ -95,18 +95,31 @@ impl Keys {
 
     /// Whether all keys that can be in `range` are among these. A range that can hold none counts as its first key.
     pub(super) fn hold(&self, range: &KeyRange) -> bool {
-        let start = range.start().as_ref();
-        let behind = self.0.partition_point(|(from, _)| from.as_slice() <= start);
-        let Some((_, until)) = behind.checked_sub(1).and_then(|place| self.0.get(place)) else {
-            return false;
-        };
-        let Some(until) = until else { return true };
-        start < until.as_slice()
-            && match range.end() {
-                RangeEnd::Single => true,
-                RangeEnd::Before(end) => end.as_ref() <= until.as_slice(),
-                RangeEnd::Unbounded => false,
-            }
+        let Some((_, until)) = self.around(range.start()) else { return false };
+        until.as_ref().is_none_or(|until| match range.end() {
+            RangeEnd::Single => true,
+            RangeEnd::Before(end) => end.as_ref() <= until.as_slice(),
+            RangeEnd::Unbounded => false,
+        })
+    }
+
+    /// Whether all keys of a set are among these; `first_in` tells its first one in a range without an end. That is asked once for
+    /// each prefix at most, however many keys there are: a lease may have millions, and a transaction name it thousands of times.
+    pub(super) fn hold_all(&self, mut first_in: impl FnMut(&KeyRange) -> Option<Key>) -> bool {
+        let mut rest = KeyRange::all();
+        while let Some(key) = first_in(&rest) {
+            let Some((_, until)) = self.around(key.as_slice()) else { return false };
+            let Some(Ok(until)) = until.clone().map(Key::new) else { return true };
+            rest = KeyRange::from(&until);
+        }
+        true
+    }
+
+    /// The range that has `key`.
+    fn around(&self, key: &[u8]) -> Option<&(Vec<u8>, Option<Vec<u8>>)> {
+        let behind = self.0.partition_point(|(from, _)| from.as_slice() <= key);
+        let range = self.0.get(behind.checked_sub(1)?)?;
+        range.1.as_deref().is_none_or(|until| key < until).then_some(range)
     }
 
     /// Whether there are none.
@@ -212,5 +225,24 @@ mod tests {
             let complaint = Rules::parse(text).unwrap_err();
             assert!(complaint.starts_with(expected), "{text:?}: {complaint}");
         }
+    }
+
+    #[test]
+    fn a_set_of_keys_is_looked_at_once_for_each_prefix() {
+        let allowed = Keys::of(&["a/", "c/"]);
+        let many = |prefix: &'static str| (0..1000).map(move |number| format!("{prefix}{number:03}"));
+        for (other, is_held) in [("a/x", true), ("a", false), ("a0", false), ("b", false), ("c0", false)] {
+            let names = many("a/").chain(many("c/")).chain([other.to_owned()]);
+            let set: std::collections::BTreeSet<_> = names.map(|name| Key::new(name).unwrap()).collect();
+            let mut looks = 0;
+            let first_in = |range: &KeyRange| {
+                looks += 1;
+                set.iter().find(|key| range.contains(key.as_slice())).cloned()
+            };
+            assert_eq!(allowed.hold_all(first_in), is_held, "with {other}");
+            assert!(looks <= 3, "{looks} looks");
+        }
+        assert!(Keys::default().hold_all(|_| None));
+        assert!(Keys::of(&[""]).hold_all(|_| Key::new("any").ok()));
     }
 }

@@ -119,17 +119,18 @@ impl Lease for LeaseService {
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let header = self.0.newest_header();
         let lease = LeaseId(id);
-        match keys {
-            true => access.read_lease(lease, &self.0.store.keys)?,
-            false => access.ask()?,
-        }
-        let answer = match self.0.leases.remaining(lease).await? {
+        access.ask()?;
+        let remaining = self.0.leases.remaining(lease).await?;
+        // The very keys that are told: others may have been put on it meanwhile.
+        let keys = if keys { self.0.store.keys.attached(lease) } else { Vec::new() };
+        access.read_attached(&keys)?;
+        let answer = match remaining {
             Some(time) => LeaseTimeToLiveResponse {
                 header,
                 id,
                 ttl: i64::try_from(time.left.as_secs()).unwrap_or(i64::MAX),
                 granted_ttl: time.granted.secs(),
-                keys: if keys { self.0.store.keys.attached(lease) } else { Vec::new() },
+                keys,
             },
             // Not an error: this is how clients ask whether a lease exists.
             None => LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() },
