@@ -273,6 +273,10 @@ fn warn_of_the_clear(config: &Config) {
             warn!(%url, "clients of an http:// URL show no certificate: whoever reaches it is let in");
         }
     }
+    let has_peers = config.engine == EngineKind::Tikv && config.peer_tls.cert_file.is_some();
+    for url in config.listen_peer_urls.iter().filter(|url| !url.is_tls && has_peers) {
+        warn!(%url, "the peer URL is http:// though there is a certificate: whoever reaches it may read and write every key");
+    }
 }
 
 /// Where the data is, for people.

@@ -204,7 +204,7 @@ impl Caller {
 }
 
 /// Who an address belongs to: of IPv6, a network of /64 is usually one machine's own.
-fn whose(address: IpAddr) -> IpAddr {
+pub(crate) fn whose(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
         IpAddr::V6(address) => {

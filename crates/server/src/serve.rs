@@ -28,7 +28,7 @@ use crate::inline::{InlineCalls, InlineExecutor, own_task};
 use crate::keepalive::PingGuard;
 use crate::server::{Server, Shared};
 use crate::socket::Socket;
-use crate::tls::{ClientName, TlsAcceptor};
+use crate::tls::{ClientName, HandshakeError, TlsAcceptor};
 
 /// How much a client may send on one stream before it is read: the largest usual request, so that it takes one round
 /// trip. (HTTP/2 itself says 64 KiB, which makes a large put wait for the network several times.)
@@ -197,9 +197,11 @@ struct Connection {
 impl Connection {
     async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>, shutdown: Shutdown, cut: Shutdown) {
         let Some(tls) = tls else { return self.serve(stream, None, shutdown, cut).await };
-        match shutdown.or(tls.accept(stream)).await {
+        match shutdown.or(tls.accept(stream, self.peer.ip())).await {
             Ok(Ok(accepted)) => self.serve(accepted.stream, accepted.client, shutdown, cut).await,
-            Ok(Err(error)) if error.is_probe() => debug!(peer = %self.peer, %error, "a TLS handshake ended"),
+            Ok(Err(error)) if error.is_probe() || matches!(error, HandshakeError::Crowded) => {
+                debug!(peer = %self.peer, %error, "a TLS handshake ended")
+            }
             Ok(Err(error)) => warn!(peer = %self.peer, %error, "a TLS handshake failed"),
             Err(_) => {}
         }

@@ -86,13 +86,13 @@ async fn answer_connection(listener: &Listener, connection: (TcpStream, SocketAd
         Ok(Ok(true)) | Err(_) => return,
         Ok(told) => told,
     };
-    let Some((stream, _)) = unread.connection.take() else { return };
+    let Some((stream, peer)) = unread.connection.take() else { return };
     if let Err(error) = speaks_http2_only {
         return debug!(%error, "a connection ended");
     }
     match &listener.tls {
         None => answer_all(stream, why).await,
-        Some(tls) => match tls.accept(stream).await {
+        Some(tls) => match tls.accept(stream, peer.ip()).await {
             Ok(accepted) => answer_all(accepted.stream, why).await,
             Err(error) => debug!(%error, "a TLS handshake failed"),
         },

@@ -1,4 +1,5 @@
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub enum HandshakeError {
     /// The client did not finish in time.
     #[error("the TLS handshake took longer than {HANDSHAKE_TIME_MAX:?}")]
     Late,
-    /// Too many handshakes were under way, and this was the oldest.
+    /// Too many handshakes were under way, and this was the oldest of the address that had most.
     #[error("too many TLS handshakes were under way, and this one had waited longest")]
     Crowded,
     /// It was refused by one of the two, or the client went away.
@@ -96,11 +97,11 @@ impl TlsAcceptor {
     /// Does the handshake with a client.
     ///
     /// Ends after 10 seconds at most, and earlier when it waits longest of too many. Dropping it closes the stream.
-    pub async fn accept<S>(&self, stream: S) -> Result<Accepted<S>, HandshakeError>
+    pub async fn accept<S>(&self, stream: S, from: IpAddr) -> Result<Accepted<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let place = self.pending.enter();
+        let place = self.pending.enter(from);
         let config = self.current.config.read().clone();
         let handshake = tokio_rustls::TlsAcceptor::from(config).accept(stream);
         let stream = tokio::select! {

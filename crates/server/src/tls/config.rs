@@ -44,17 +44,18 @@ fn client_verifier(
     crls: Vec<CertificateRevocationListDer<'static>>,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    if !crls.is_empty() {
+    let roots = Arc::new(roots);
+    let verifier = |list: Option<CertificateRevocationListDer<'static>>| {
+        let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         // An authority without a list has taken nothing back.
-        builder = builder.with_crls(crls).allow_unknown_revocation_status();
-    }
-    let verifier = builder.build().map_err(|error| {
-        // The roots were looked at when they were read, so that only a list can be wrong.
-        let file = settings.crl_file.as_ref().or(settings.trusted_ca_file.as_ref());
-        TlsError::content(file.unwrap_or(&settings.cert_file), error.to_string())
-    })?;
-    Ok(Arc::new(NamedClients::new(verifier, &settings.allowed_clients)?))
+        builder.with_crls(list).allow_unknown_revocation_status().build().map_err(|error| {
+            // The roots were looked at when they were read, so that only a list can be wrong.
+            let file = settings.crl_file.as_ref().or(settings.trusted_ca_file.as_ref());
+            TlsError::content(file.unwrap_or(&settings.cert_file), error.to_string())
+        })
+    };
+    let of_lists = crls.into_iter().map(|list| verifier(Some(list))).collect::<Result<_, _>>()?;
+    Ok(Arc::new(NamedClients::new(verifier(None)?, of_lists, &settings.allowed_clients)?))
 }
 
 fn provider(settings: &TlsSettings) -> CryptoProvider {

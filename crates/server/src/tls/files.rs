@@ -11,6 +11,8 @@ use crate::files;
 
 /// The largest file that is read: a revocation list with hundreds of thousands of entries.
 const TLS_FILE_BYTES_MAX: u64 = 16 << 20;
+/// Each list costs each handshake one more check of the client's certificate.
+const REVOCATION_LISTS_MAX: usize = 64;
 
 /// Why files cannot be used for TLS.
 #[derive(Debug, Error)]
@@ -114,6 +116,13 @@ fn revocation_lists(file: &Path) -> Result<Vec<CertificateRevocationListDer<'sta
         Ok(none) if none.is_empty() => Err(TlsError::content(
             file,
             "no revocation list in it: expected PEM (-----BEGIN X509 CRL-----) or DER",
+        )),
+        Ok(lists) if lists.len() > REVOCATION_LISTS_MAX => Err(TlsError::content(
+            file,
+            format!(
+                "{} revocation lists, of {REVOCATION_LISTS_MAX} at most: keep the newest of each authority",
+                lists.len()
+            ),
         )),
         Ok(lists) => Ok(lists),
         Err(error) => Err(TlsError::content(file, format!("not PEM: {error}"))),

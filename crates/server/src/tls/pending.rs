@@ -1,46 +1,82 @@
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::Shutdown;
 use parking_lot::Mutex;
+use tracing::warn;
+
+use crate::clients::whose;
 
 /// Handshakes under way at a time. An honest one takes some round trips, so that this is far more than honest clients
 /// need; each can hold some 64 KiB.
 const HANDSHAKES_MAX: usize = 1024;
 
-/// The handshakes under way. When there are too many, the oldest is given up: a client that says nothing loses its
-/// place, one that talks has long been through.
+/// The handshakes under way. When there are too many, the oldest of the address that has most is given up: a client
+/// that says nothing loses its place, one that talks has long been through, and one that floods takes only its own.
 #[derive(Clone, Default)]
 pub(super) struct Pending(Arc<Mutex<Queue>>);
 
 #[derive(Default)]
 struct Queue {
     next: u64,
-    waiting: BTreeMap<u64, Shutdown>,
+    /// By whose they are, and then in the order in which they came. None is empty.
+    waiting: HashMap<IpAddr, BTreeMap<u64, Shutdown>>,
+    count: usize,
+    given_up: u64,
+}
+
+impl Queue {
+    fn remove(&mut self, address: IpAddr, number: u64) -> Option<Shutdown> {
+        let of_address = self.waiting.get_mut(&address)?;
+        let lost = of_address.remove(&number)?;
+        if of_address.is_empty() {
+            self.waiting.remove(&address);
+        }
+        self.count -= 1;
+        Some(lost)
+    }
+
+    fn give_up_one(&mut self) {
+        let oldest = self
+            .waiting
+            .iter()
+            .filter_map(|(address, of)| Some((Reverse(of.len()), *of.keys().next()?, *address)));
+        let Some((_, number, address)) = oldest.min() else { return };
+        if let Some(lost) = self.remove(address, number) {
+            lost.begin();
+        }
+        self.given_up += 1;
+        // Seldom: it may be thousands in a second.
+        if self.given_up.is_power_of_two() {
+            warn!(%address, given_up = self.given_up, "too many TLS handshakes are under way: one is given up");
+        }
+    }
 }
 
 /// A place among them, until it is dropped.
 pub(super) struct Place {
     pending: Pending,
+    address: IpAddr,
     number: u64,
     lost: Shutdown,
 }
 
 impl Pending {
-    /// Takes a place, if need be from the oldest.
-    pub(super) fn enter(&self) -> Place {
-        let lost = Shutdown::new();
+    /// Takes a place, if need be from another one.
+    pub(super) fn enter(&self, address: IpAddr) -> Place {
+        let (lost, address) = (Shutdown::new(), whose(address));
         let mut queue = self.0.lock();
         let number = queue.next;
         queue.next += 1;
-        if queue.waiting.len() >= HANDSHAKES_MAX
-            && let Some((_, oldest)) = queue.waiting.pop_first()
-        {
-            oldest.begin();
+        if queue.count >= HANDSHAKES_MAX {
+            queue.give_up_one();
         }
-        queue.waiting.insert(number, lost.clone());
+        queue.waiting.entry(address).or_default().insert(number, lost.clone());
+        queue.count += 1;
         drop(queue);
-        Place { pending: self.clone(), number, lost }
+        Place { pending: self.clone(), address, number, lost }
     }
 }
 
@@ -53,7 +89,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.pending.0.lock().waiting.remove(&self.number);
+        self.pending.0.lock().remove(self.address, self.number);
     }
 }
 
@@ -61,15 +97,31 @@ impl Drop for Place {
 mod tests {
     use super::*;
 
+    fn address(last: u8) -> IpAddr {
+        [192, 0, 2, last].into()
+    }
+
+    #[test]
+    fn who_floods_takes_places_from_nobody_else() {
+        let pending = Pending::default();
+        let honest = pending.enter(address(2));
+        let flood: Vec<_> = (0..5 * HANDSHAKES_MAX).map(|_| pending.enter(address(1))).collect();
+        assert!(!honest.lost.has_begun());
+        assert_eq!(flood.iter().filter(|place| !place.lost.has_begun()).count(), HANDSHAKES_MAX - 1);
+        drop((honest, flood));
+        let queue = pending.0.lock();
+        assert_eq!((queue.count, queue.waiting.len()), (0, 0));
+    }
+
     #[tokio::test]
     async fn only_the_oldest_loses_its_place_and_only_when_there_are_too_many() {
         let pending = Pending::default();
-        let mut places: Vec<_> = (0..HANDSHAKES_MAX).map(|_| pending.enter()).collect();
+        let mut places: Vec<_> = (0..HANDSHAKES_MAX).map(|_| pending.enter(address(1))).collect();
         assert!(places.iter().all(|place| !place.lost.has_begun()));
         drop(places.remove(7));
-        let _one_more = pending.enter();
+        let _one_more = pending.enter(address(1));
         assert!(places.iter().all(|place| !place.lost.has_begun()), "one place was free");
-        let _too_many = pending.enter();
+        let _too_many = pending.enter(address(1));
         places[0].lost().await;
         assert!(places[1..].iter().all(|place| !place.lost.has_begun()));
     }

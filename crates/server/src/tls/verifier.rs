@@ -5,16 +5,22 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{
+    CertRevocationListError, CertificateError, DigitallySignedStruct, DistinguishedName, Error,
+    SignatureScheme,
+};
 
 use super::name::ClientName;
 use super::settings::AllowedClients;
 
-/// Lets in the clients whose certificate is good and has one of some names.
+/// Lets in the clients whose certificate is good, is on no revocation list, and has one of some names.
 #[derive(Debug)]
 pub(super) struct NamedClients {
     /// Says whether a certificate is good.
     good: Arc<dyn ClientCertVerifier>,
+    /// The same with one revocation list each. Of several, webpki looks at the first one with the authority's name alone: that may be
+    /// an older one, or that of another authority of the name.
+    of_lists: Vec<Arc<dyn ClientCertVerifier>>,
     allowed: Allowed,
 }
 
@@ -29,6 +35,7 @@ impl NamedClients {
     /// Fails on a host name that is none.
     pub(super) fn new(
         good: Arc<dyn ClientCertVerifier>,
+        of_lists: Vec<Arc<dyn ClientCertVerifier>>,
         allowed: &AllowedClients,
     ) -> Result<NamedClients, Error> {
         let allowed = match allowed {
@@ -42,7 +49,7 @@ impl NamedClients {
                     .map_err(|error| Error::General(format!("a host name of allowed clients: {error}")))?,
             ),
         };
-        Ok(NamedClients { good, allowed })
+        Ok(NamedClients { good, of_lists, allowed })
     }
 
     fn is_allowed(&self, certificate: &CertificateDer<'_>) -> Result<bool, Error> {
@@ -60,6 +67,21 @@ impl NamedClients {
     }
 }
 
+/// Whether a good certificate was refused with a list only because its authority has not signed that. Of several ways to a root
+/// webpki tells the weightiest error, so one about a certificate's signature may stand for it; "revoked" weighs more than all these.
+fn is_anothers_list(error: &Error) -> bool {
+    use CertRevocationListError as OfList;
+    matches!(
+        error,
+        Error::InvalidCertRevocationList(
+            OfList::BadSignature | OfList::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+        ) | Error::InvalidCertificate(
+            CertificateError::BadSignature
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+        )
+    )
+}
+
 impl ClientCertVerifier for NamedClients {
     fn verify_client_cert(
         &self,
@@ -68,6 +90,12 @@ impl ClientCertVerifier for NamedClients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.good.verify_client_cert(end_entity, intermediates, now)?;
+        for of_list in &self.of_lists {
+            match of_list.verify_client_cert(end_entity, intermediates, now) {
+                Err(error) if !is_anothers_list(&error) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
         match self.is_allowed(end_entity)? {
             true => Ok(verified),
             false => Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)),

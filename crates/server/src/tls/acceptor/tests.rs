@@ -16,6 +16,8 @@ use super::*;
 use crate::files::{LOOK_INTERVAL, look};
 use crate::tls::{AllowedClients, CipherSuite, TlsVersion};
 
+const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
 /// A server's files in a directory of their own.
 struct Files {
     dir: TempDir,
@@ -105,7 +107,7 @@ async fn acceptor(settings: TlsSettings) -> TlsAcceptor {
 async fn meet(acceptor: &TlsAcceptor, client: &Client) -> Result<Option<String>, String> {
     let (near, far) = duplex(16 << 10);
     let server = async {
-        let mut accepted = acceptor.accept(far).await.map_err(|error| error.to_string())?;
+        let mut accepted = acceptor.accept(far, CLIENT).await.map_err(|error| error.to_string())?;
         let byte = accepted.stream.read_u8().await.map_err(|error| error.to_string())?;
         accepted.stream.write_u8(byte + 1).await.unwrap();
         accepted.stream.flush().await.unwrap();
@@ -183,6 +185,32 @@ async fn what_the_authority_has_taken_back_is_refused() {
 }
 
 #[tokio::test]
+async fn every_list_counts_for_the_authority_that_signed_it_and_for_no_other_of_its_name() {
+    let (files, next) = (Files::new(), Authority::new("the authority"));
+    let first = &files.authority;
+    // Both give the same serial numbers.
+    let [good, bad, bad_of_next, good_of_next] =
+        [(first, "good"), (first, "bad"), (&next, "bad"), (&next, "good")].map(|(by, name)| by.client(name));
+    let lists =
+        [first.revocation_list(&[]), first.revocation_list(&[&bad]), next.revocation_list(&[&bad_of_next])];
+    let lists = lists.map(|list| list.pem().unwrap());
+    for roots in [first.pem() + &next.pem(), next.pem() + &first.pem()] {
+        for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0]] {
+            fs::write(files.path("ca.pem"), &roots).unwrap();
+            fs::write(files.path("crl.pem"), order.map(|at| lists[at].as_str()).concat()).unwrap();
+            let settings = TlsSettings { crl_file: Some(files.path("crl.pem")), ..files.mutual() };
+            let acceptor = acceptor(settings).await;
+            let meet =
+                async |shown: &Credentials| meet(&acceptor, &Client::of(first).showing(shown.clone())).await;
+            for (good, bad) in [(&good, &bad), (&good_of_next, &bad_of_next)] {
+                assert_eq!(meet(good).await, Ok(Some("good".to_owned())), "{order:?}");
+                refused(meet(bad).await, "Revoked");
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn only_the_allowed_common_names_come_in() {
     let files = Files::new();
     let allowed_clients = AllowedClients::CommonNames(vec!["apiserver".into(), "backup".into()]);
@@ -247,7 +275,7 @@ async fn http2_is_preferred_and_http1_spoken() {
     for (protocols, expected) in cases {
         let client = Client { protocols, ..Client::of(&files.authority) };
         let (near, far) = duplex(16 << 10);
-        let (accepted, connected) = tokio::join!(acceptor.accept(far), client.connect(near));
+        let (accepted, connected) = tokio::join!(acceptor.accept(far, CLIENT), client.connect(near));
         let _connected = connected.unwrap();
         let accepted = accepted.unwrap();
         let chosen = accepted.stream.get_ref().1.alpn_protocol();
@@ -334,7 +362,7 @@ async fn a_link_that_is_changed_is_a_change_as_kubernetes_does_it() {
 async fn seen_by_a_client(acceptor: &TlsAcceptor, files: &Files) -> Vec<u8> {
     let (near, far) = duplex(16 << 10);
     let client = Client::of(&files.authority);
-    let (accepted, connected) = tokio::join!(acceptor.accept(far), client.connect(near));
+    let (accepted, connected) = tokio::join!(acceptor.accept(far, CLIENT), client.connect(near));
     let _accepted = accepted.unwrap();
     connected.unwrap().get_ref().1.peer_certificates().unwrap()[0].to_vec()
 }
@@ -362,12 +390,13 @@ async fn a_client_that_says_nothing_is_given_up() {
     let settings = files.open_to_all();
     let (acceptor, _) = TlsAcceptor::read(settings.clone(), Arc::new(clock.clone())).await.unwrap();
     let (_near, far) = duplex(1);
-    let (accepted, ()) = tokio::join!(acceptor.accept(far), async { clock.advance(HANDSHAKE_TIME_MAX) });
+    let (accepted, ()) =
+        tokio::join!(acceptor.accept(far, CLIENT), async { clock.advance(HANDSHAKE_TIME_MAX) });
     assert!(matches!(accepted, Err(HandshakeError::Late)));
 
     let (near, far) = duplex(1);
     drop(near);
-    let error = acceptor.accept(far).await.err().unwrap();
+    let error = acceptor.accept(far, CLIENT).await.err().unwrap();
     assert!(error.is_probe(), "{error}");
 }
 
