@@ -145,8 +145,11 @@ async fn every_kind_of_change_works_through_one_that_does_not_lead() {
 async fn each_names_all_and_who_leads() {
     let cluster = Cluster::start();
     let members = members_with(&cluster, ["a", "b", "c"], &[PATIENT]).await;
+    let written_at = put(&members[0].connect().await, "k", "").await.unwrap();
     let mut statuses = Vec::new();
     for member in &members {
+        // Status tells what has arrived there.
+        get(&member.connect().await, "k").await;
         let mut client = ClusterClient::new(member.connect().await);
         let listed = loop {
             // Each is listed from its first word to the leader on.
@@ -164,6 +167,7 @@ async fn each_names_all_and_who_leads() {
         }
         let status = member.status().await;
         let header = status.header.unwrap();
+        assert_eq!(header.revision, written_at);
         assert_eq!(listed.iter().filter(|listed| listed.id == header.member_id).count(), 1);
         assert!(status.errors.is_empty() && status.raft_term == header.raft_term, "{status:?}");
         statuses.push((header.cluster_id, status.leader, status.raft_term, header.member_id));
@@ -797,8 +801,13 @@ async fn with_certificates_only_servers_of_the_authority_are_let_in_and_believed
     let not_believed = start("c", theirs.flags("c", &ours));
     let unbelieving = start("d", ours.flags("d", &theirs));
     let without = Member::start_with(&cluster, "e", &[PATIENT]);
-    for mut stranger in [not_believed, unbelieving, without] {
-        stranger.program.log_line("the leader a at https://");
+    for (mut stranger, why) in [
+        (not_believed, "it has refused this server's certificate"),
+        (unbelieving, "invalid peer certificate"),
+        (without, "this server has no certificate"),
+    ] {
+        let said = stranger.program.log_line(why);
+        assert!(said.contains("the leader a at https://"), "{said}");
         let channel = stranger.connect().await;
         let waits = tokio::task::spawn(async move { put(&channel, "k", "theirs").await });
         assert_eq!(http(&stranger.address, "/readyz").0, 503);

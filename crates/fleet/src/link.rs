@@ -225,6 +225,17 @@ fn reasons(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
+/// In TLS 1.3 a client's handshake is over before its certificate is looked at: that it was refused shows at its first request, as
+/// an alert whose name may say nothing of certificates.
+fn with_advice(reason: String) -> String {
+    match reason.contains("received fatal alert") {
+        true => format!(
+            "it has refused this server's certificate ({reason}): its --peer-trusted-ca-file must have the authority"
+        ),
+        false => reason,
+    }
+}
+
 impl<B, S> LinkDriver<B, S>
 where
     B: Body<Data = Bytes> + Default + Send + Unpin + 'static,
@@ -306,7 +317,7 @@ where
         });
         let question =
             Request::get(origin.to_string()).body(B::default()).map_err(|error| error.to_string())?;
-        sender.send_request(question).await.map_err(|error| reasons(&error))?;
+        sender.send_request(question).await.map_err(|error| with_advice(reasons(&error)))?;
         Ok((origin, sender, End(end)))
     }
 
@@ -354,6 +365,8 @@ where
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // Each frame that comes for a call which was cancelled a while ago counts, for as long as the connection lasts.
+        .max_local_error_reset_streams(None)
         .keep_alive_interval(keepalive)
         .keep_alive_timeout(keepalive)
         .keep_alive_while_idle(true)

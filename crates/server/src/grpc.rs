@@ -12,6 +12,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use http::{HeaderMap, Request, Response, Version, header};
 use http_body::Body as HttpBody;
 use tonic::Status;
@@ -31,6 +32,7 @@ use calls::{Calls, code_of};
 pub(crate) use direct::is_direct;
 pub(crate) use pieces::{Offered, Pieces};
 pub(crate) use request_body::RequestBody;
+use request_body::discard;
 use response_body::Counted;
 use services::answered;
 
@@ -71,7 +73,7 @@ impl Grpc {
         let Backend { metrics, clock, stopping, .. } = self.backend.as_ref();
         let path = request.uri().path();
         let Some(method) = metrics.grpc.method(path) else {
-            return ready(self.unknown(path).into_http()).left_future();
+            return ready(self.unknown(path).into_http()).boxed().left_future();
         };
         let counted = Counted::begin(method.clone(), metrics.grpc.sent_bytes.clone(), clock.clone());
         let span = match &self.backend.traces {
@@ -80,12 +82,16 @@ impl Grpc {
         };
         let counted = counted.traced(span.clone());
         let client = request.extensions().get::<Arc<Caller>>();
+        let message_bytes_max = self.calls.message_bytes_max();
         let call = match client.map(|caller| caller.begin_call(head_bytes(&request))).transpose() {
             Ok(call) => call,
-            Err(status) => return ready(refuse(counted, metrics, status)).left_future(),
+            Err(status) => {
+                let refusal = refuse(counted, metrics, status);
+                let unread = is_direct(path).then(|| discard(request.into_body(), message_bytes_max));
+                return OptionFuture::from(unread).map(|_| refusal).boxed().left_future();
+            }
         };
         let received = metrics.grpc.received_bytes.clone();
-        let message_bytes_max = self.calls.message_bytes_max();
         let request =
             read_along(request, |body| RequestBody::new(body, message_bytes_max, received, call.clone()));
         let change = method.is_change.then(|| metrics.change_begun());

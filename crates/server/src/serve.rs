@@ -348,6 +348,10 @@ fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor)
         // How often clients may ask whether the connection lives is the `PingGuard`'s business.
         .keep_alive_interval(keepalive)
         .keep_alive_timeout(answered_within);
+    if serves == Serves::Peers {
+        // Each frame counts that comes for a call which was turned away unread, for as long as the connection lasts.
+        builder.http2().max_local_error_reset_streams(None);
+    }
     builder
 }
 

@@ -120,6 +120,31 @@ async fn what_a_peer_may_have_looked_at_is_perhaps_carried_out() {
 }
 
 #[tokio::test]
+async fn answers_to_calls_that_were_cancelled_do_not_end_the_connection() {
+    const CANCELLED: u32 = 2000;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (mut link, peers, _shutdown, _supervisor) = running();
+    peers.send_replace(peer(&listener, 1));
+    let mut stream = served(&listener).await;
+    let connection = connected(&mut link).await;
+    for _ in 0..CANCELLED {
+        tokio::select! {
+            sent = connection.send(request(&connection)) => panic!("nobody has answered: {sent:?}"),
+            () = read_headers(&mut stream) => {}
+        }
+    }
+    let answer_all = async {
+        read_headers(&mut stream).await;
+        for call in 0..=CANCELLED {
+            let id = (u32::from(STREAM) + 2 * call).to_be_bytes();
+            stream.write_all(&[&[0, 0, 1, HEADERS, 5][..], &id, &[0x88]].concat()).await.unwrap();
+        }
+    };
+    let (last, ()) = tokio::join!(connection.send(request(&connection)), answer_all);
+    assert!(last.unwrap().status().is_success());
+}
+
+#[tokio::test]
 async fn it_follows_the_leader_and_says_why_there_is_no_connection() {
     let (first, second) =
         (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());

@@ -4,6 +4,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
 use prometheus_client::metrics::counter::Counter;
 use proto::codec::PREFIX_BYTES;
 use tonic::Status;
@@ -26,6 +27,8 @@ pub(crate) struct RequestBody<B> {
     /// Whether only one message may come.
     is_single: bool,
     has_message: bool,
+    /// Why there is no room for the one message, which is read to its end all the same: see [`discard`].
+    no_room: Option<Status>,
 }
 
 impl<B> RequestBody<B> {
@@ -45,6 +48,7 @@ impl<B> RequestBody<B> {
             message_left: 0,
             is_single: false,
             has_message: false,
+            no_room: None,
         }
     }
 
@@ -86,8 +90,9 @@ impl<B> RequestBody<B> {
             let text = format!("grpc: received message larger than max ({length} vs. {max})");
             return Err(Status::resource_exhausted(text));
         }
-        if let Some(call) = &self.call {
-            call.receive(length)?;
+        match self.call.as_ref().map_or(Ok(()), |call| call.receive(length)) {
+            Err(no_room) if self.is_single => self.no_room = Some(no_room),
+            received => received?,
         }
         self.received.inc_by(length as u64);
         self.prefix_len = 0;
@@ -109,17 +114,21 @@ where
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
-            Some(Ok(frame)) => frame,
-            Some(Err(error)) => return Poll::Ready(Some(Err(Status::from_error(error.into())))),
-            None => return Poll::Ready(None),
-        };
-        let read = frame.data_ref().map_or(Ok(()), |data| self.read_along(data));
-        Poll::Ready(Some(read.map(|()| frame)))
+        loop {
+            let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+                Some(Ok(frame)) => frame,
+                Some(Err(error)) => return Poll::Ready(Some(Err(Status::from_error(error.into())))),
+                None => return Poll::Ready(self.no_room.take().map(Err)),
+            };
+            let read = frame.data_ref().map_or(Ok(()), |data| self.read_along(data));
+            if read.is_err() || self.no_room.is_none() {
+                return Poll::Ready(Some(read.map(|()| frame)));
+            }
+        }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.is_end_stream() && self.no_room.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -127,10 +136,21 @@ where
     }
 }
 
+/// Reads the one message of a call that is refused, and keeps nothing of it. HTTP/2 takes each frame that comes for a call that is
+/// over for the client's mistake, and after 1,024 ends the connection: with the client's watches, and the writes that were taken.
+pub(crate) async fn discard<B>(body: B, message_bytes_max: usize)
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: Into<tonic::codegen::StdError>,
+{
+    let mut body = RequestBody::new(body, message_bytes_max, Counter::default(), None).of_one_message();
+    while let Some(Ok(_)) = body.frame().await {}
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http_body_util::{BodyExt, StreamBody};
+    use http_body_util::StreamBody;
 
     /// What becomes of `wire`, cut into frames of `frame_len` bytes.
     async fn read(wire: &[u8], frame_len: usize) -> (Result<usize, Status>, u64) {

@@ -151,6 +151,30 @@ async fn calls_beyond_the_limit_are_refused_and_have_not_happened() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn large_calls_that_are_refused_again_and_again_do_not_end_their_connection() {
+    let for_want_of_bytes = limited(|limits| limits.bytes_per_client_max = 1 << 20);
+    for config in [for_want_of_bytes, limited(|limits| limits.calls_per_client_max = 1)] {
+        let server = TestServer::start_with(config).await;
+        let (requests, stream) = tokio::sync::mpsc::channel(1);
+        let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
+        let mut watch = server.watch().watch(stream).await.unwrap().into_inner();
+        let large = put_of("a", &"v".repeat(1_400_000));
+        for _ in 0..4 {
+            let puts = (0..200).map(|_| server.try_put(large.clone()));
+            let refusals = futures_util::future::join_all(puts).await.into_iter().filter_map(Result::err);
+            let refusals: Vec<_> = refusals.map(|status| status.message().to_owned()).collect();
+            assert!(!refusals.is_empty());
+            assert_eq!(refusals.iter().find(|refusal| *refusal != "etcdserver: too many requests"), None);
+        }
+        let create = RequestUnion::CreateRequest(WatchCreateRequest::default());
+        requests.send(WatchRequest { request_union: Some(create) }).await.unwrap();
+        assert!(watch.next().await.unwrap().unwrap().created);
+        drop((requests, watch));
+        server.stop().await;
+    }
+}
+
 #[tokio::test]
 async fn who_does_not_take_its_answers_gets_no_further_ones() {
     let server = TestServer::start_with(limited(|limits| limits.bytes_per_client_max = 20 << 20)).await;
