@@ -266,7 +266,7 @@ impl Peers {
     /// Where calls over a connection go together. Nothing where they go by themselves: also the first ones, while the other
     /// end is asked.
     fn together(&self, connection: &Connection) -> Option<packed::Queue> {
-        let (queue, is_first) = connection.shared.queue();
+        let (queue, is_first) = connection.shared.packing.queue();
         if is_first {
             let (supervisor, drained) = &self.tasks;
             let messages = self.metrics.forwarding_messages.clone();
@@ -303,8 +303,15 @@ impl Heard {
 }
 
 /// A link's other end carries bodies as the server has them.
-pub(crate) type Link = fleet::Link<Body, Packing>;
-pub(crate) type Connection = fleet::Connection<Body, Packing>;
+pub(crate) type Link = fleet::Link<Body, Outgoing>;
+pub(crate) type Connection = fleet::Connection<Body, Outgoing>;
+
+/// What is kept with a connection, for the calls that are forwarded over it.
+#[derive(Default)]
+pub(crate) struct Outgoing {
+    packing: Packing,
+    share: forward::Share,
+}
 
 /// Runs what cannot fail.
 async fn forever(work: impl Future<Output = ()>) -> Result<(), Infallible> {

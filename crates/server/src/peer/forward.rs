@@ -6,6 +6,7 @@
 mod keyed;
 mod onward;
 mod passed;
+mod room;
 mod tries;
 mod turns;
 
@@ -21,7 +22,6 @@ use http::{HeaderMap, HeaderName, Request, Response, Uri, Version, header};
 use http_body_util::{BodyExt, Full, Limited};
 use partition::UserKeys;
 use proto::codec::PREFIX_BYTES;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 use tonic::body::Body;
 use tracing::{debug, warn};
@@ -33,6 +33,8 @@ use crate::inline::own_task;
 use crate::trace;
 use keyed::Keyed;
 use passed::Passed;
+pub(super) use room::{FORWARDED_MAX, Taken};
+pub(crate) use room::{Room, Share};
 use tries::Tries;
 use turns::in_turn;
 
@@ -68,13 +70,6 @@ const MOVE: &str = "/orlop.v1.Partitions/Move";
 /// A stream in both directions.
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// Calls that are forwarded at the same time; who comes later waits. As many as wait for the store in one process.
-pub(super) const FORWARDED_MAX: usize = 8192;
-/// And the bytes of their requests together: more waits.
-const FORWARDED_BYTES_MAX: usize = 128 << 20;
-/// The bytes are counted in pieces of this size.
-const BYTES_PER_PERMIT: usize = 1 << 10;
-
 /// Headers of one connection, which are not passed on to another.
 const OF_A_CONNECTION: [HeaderName; 4] =
     [header::CONNECTION, header::TRANSFER_ENCODING, header::CONTENT_LENGTH, header::HOST];
@@ -83,34 +78,6 @@ const OF_A_CONNECTION: [HeaderName; 4] =
 const SAID_BY_CLIENT: [&str; 5] = ["content-type", "te", "grpc-encoding", "grpc-timeout", "traceparent"];
 /// None of these is longer. Headers that do not fit into a few frames would end the connection, which all clients share.
 const SAID_BYTES_MAX: usize = 100;
-
-/// Room for what is forwarded.
-pub(crate) struct Room {
-    calls: Semaphore,
-    bytes: Semaphore,
-}
-
-impl Room {
-    pub(crate) fn new() -> Room {
-        Room {
-            calls: Semaphore::new(FORWARDED_MAX),
-            bytes: Semaphore::new(FORWARDED_BYTES_MAX / BYTES_PER_PERMIT),
-        }
-    }
-
-    /// How many calls are being forwarded, and about how many bytes they take.
-    pub(crate) fn taken(&self) -> (usize, usize) {
-        let calls = FORWARDED_MAX.saturating_sub(self.calls.available_permits());
-        let permits = FORWARDED_BYTES_MAX / BYTES_PER_PERMIT;
-        (calls, permits.saturating_sub(self.bytes.available_permits()) * BYTES_PER_PERMIT)
-    }
-
-    async fn for_bytes(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
-        let permits = (bytes / BYTES_PER_PERMIT + 1).min(FORWARDED_BYTES_MAX / BYTES_PER_PERMIT);
-        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
-        self.bytes.acquire_many(permits).await.map_err(|_| EtcdError::Stopped.into())
-    }
-}
 
 /// Whether a call belongs to the leader.
 pub(crate) fn is_forwarded(path: &str) -> bool {
@@ -200,12 +167,8 @@ impl Forwarding<'_> {
 
     async fn send_buffered(&self, request: Request<Body>) -> Result<Forwarded, Status> {
         let (head, body) = request.into_parts();
-        // Before it takes any room: a client that never sends the rest would keep others out.
         let body = self.buffered(body).await?;
         let late = self.deadline(&head.headers);
-        let room = &self.peers.room;
-        let _call = self.in_time(late, room.calls.acquire()).await?.map_err(|_| EtcdError::Stopped)?;
-        let _bytes = self.in_time(late, room.for_bytes(body.len())).await??;
         let mut tries = Tries::new(&self.peers.standing, &self.peers.owners, self.clock);
         let mut asks_owner = true;
         loop {
@@ -270,7 +233,13 @@ impl Forwarding<'_> {
         (connection, late): (&Connection, Duration),
     ) -> Result<Option<Response<Body>>, Status> {
         let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
-        let sending = pin!(self.exchange(head, body, connection, brings_little && goes_together(head, body)));
+        let Some(room) = self.within(late, self.peers.room.take(&connection.shared.share, body.len())).await
+        else {
+            warn!(server = connection.peer.name, "a call was not sent: too many wait for another server");
+            return Err(EtcdError::Unhealthy.into());
+        };
+        let together = brings_little && goes_together(head, body);
+        let sending = pin!(self.exchange(head, body, (connection, room), together));
         let sent = match may_take_long {
             // An end that is not there shows in the connection.
             true => sending.await,
@@ -304,13 +273,13 @@ impl Forwarding<'_> {
         &self,
         head: &Parts,
         body: &Bytes,
-        connection: &Connection,
+        (connection, room): (&Connection, Taken),
         goes_together: bool,
     ) -> Result<Response<Body>, Unsent> {
         if let Some(queue) = goes_together.then(|| self.peers.together(connection)).flatten() {
             let mut headers = HeaderMap::new();
             self.say(&mut headers, head);
-            return queue.send(head.uri.path(), headers, body.clone()).await;
+            return queue.send(head.uri.path(), headers, body.clone(), room).await;
         }
         Box::pin(self.exchange_alone(head, body, connection)).await
     }

@@ -21,7 +21,8 @@ use tracing::debug;
 
 use super::exchange::{headers_to_wire, response_of};
 use super::{IN_MESSAGE_MAX, MESSAGE_BYTES};
-use crate::peer::{Connection, remote};
+use crate::peer::forward::Taken;
+use crate::peer::{Connection, Outgoing, remote};
 
 /// The largest message of answers: one answer of the largest size that a client is sent, beside others.
 const ANSWERS_BYTES_MAX: usize = (2 << 30) + 2 * MESSAGE_BYTES;
@@ -66,7 +67,19 @@ struct Waiting {
     answer: Answered,
 }
 
-type Answered = oneshot::Sender<Result<wire::Answer, Unsent>>;
+/// Where the answer to a call goes.
+struct Answered {
+    to: oneshot::Sender<Result<wire::Answer, Unsent>>,
+    /// Also when nobody waits any more: the other end is not told, and has the call until it answers.
+    _room: Taken,
+}
+
+impl Answered {
+    fn tell(self, answer: Result<wire::Answer, Unsent>) {
+        // Somebody may have stopped waiting.
+        let _ = self.to.send(answer);
+    }
+}
 
 impl Queue {
     /// Sends a call. An error says whether the other end can have seen it. One whose future is dropped may be carried out or not.
@@ -75,8 +88,10 @@ impl Queue {
         path: &str,
         headers: HeaderMap,
         body: Bytes,
+        room: Taken,
     ) -> Result<Response<Body>, Unsent> {
-        let (answer, answered) = oneshot::channel();
+        let (to, answered) = oneshot::channel();
+        let answer = Answered { to, _room: room };
         let waiting = Waiting { path: path.to_owned(), headers, body, answer };
         self.0.send(waiting).map_err(|_| unsent())?;
         // Whoever ends the stream waits for this end of the queue.
@@ -94,34 +109,34 @@ fn unsent() -> Unsent {
 /// `drained`, when nobody waits for an answer. It ends with the last handle of the connection. `messages` counts what is sent.
 pub(in crate::peer) async fn open(connection: Connection, drained: Shutdown, messages: Counter) {
     let server = connection.peer.name.clone();
-    let packing = Arc::downgrade(&connection.shared);
-    if let Err(status) = drained.or(carry(connection, &packing, messages)).await.unwrap_or(Ok(())) {
+    let outgoing = Arc::downgrade(&connection.shared);
+    if let Err(status) = drained.or(carry(connection, &outgoing, messages)).await.unwrap_or(Ok(())) {
         debug!(server, %status, "calls do not go there together any more");
     }
-    set(&packing, State::Closed);
+    set(&outgoing, State::Closed);
 }
 
-async fn carry(connection: Connection, packing: &Weak<Packing>, messages: Counter) -> Result<(), Status> {
+async fn carry(connection: Connection, outgoing: &Weak<Outgoing>, messages: Counter) -> Result<(), Status> {
     let (queue, calls, unanswered) = queue(messages);
     let mut answers = remote::client(connection)
         .max_decoding_message_size(ANSWERS_BYTES_MAX)
         .carry_out(calls)
         .await?
         .into_inner();
-    set(packing, State::Open(queue));
+    set(outgoing, State::Open(queue));
     while let Some(wire::CarryOutResponse { answers, closes }) = answers.message().await? {
         if closes {
             // What is in the queue still goes, and is answered.
-            set(packing, State::Closed);
+            set(outgoing, State::Closed);
         }
         unanswered.answer(answers);
     }
     Ok(())
 }
 
-fn set(packing: &Weak<Packing>, state: State) {
-    if let Some(packing) = packing.upgrade() {
-        *packing.0.lock() = state;
+fn set(outgoing: &Weak<Outgoing>, state: State) {
+    if let Some(outgoing) = outgoing.upgrade() {
+        *outgoing.packing.0.lock() = state;
     }
 }
 
@@ -157,7 +172,7 @@ impl Unanswered {
                 true
             }
             None => {
-                let _ = answer.send(Err(unsent()));
+                answer.tell(Err(unsent()));
                 false
             }
         }
@@ -166,9 +181,9 @@ impl Unanswered {
     fn answer(&self, answers: Vec<wire::Answer>) {
         let mut waiting = self.0.lock();
         for answer in answers {
-            let answered = waiting.as_mut().and_then(|waiting| waiting.remove(&answer.number));
-            // Somebody may have stopped waiting.
-            let _ = answered.map(|answered| answered.send(Ok(answer)));
+            if let Some(answered) = waiting.as_mut().and_then(|waiting| waiting.remove(&answer.number)) {
+                answered.tell(Ok(answer));
+            }
         }
     }
 }
@@ -206,7 +221,7 @@ impl Calls {
     fn take(&mut self, Waiting { path, headers, body, answer }: Waiting) -> Option<wire::Call> {
         self.count += 1;
         let number = self.count;
-        let goes = !answer.is_closed() && self.unanswered.wait(number, answer);
+        let goes = !answer.to.is_closed() && self.unanswered.wait(number, answer);
         goes.then(|| wire::Call { number, path, headers: headers_to_wire(&headers), body })
     }
 }
@@ -242,7 +257,7 @@ impl Drop for Calls {
     fn drop(&mut self) {
         self.queue.close();
         while let Ok(Waiting { answer, .. }) = self.queue.try_recv() {
-            let _ = answer.send(Err(unsent()));
+            answer.tell(Err(unsent()));
         }
     }
 }
@@ -253,17 +268,24 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::peer::forward::{Room, Share};
     use crate::peer::packed::exchange::refusal;
 
     const PATH: &str = "/etcdserverpb.KV/Put";
 
     type Sending = Pin<Box<dyn Future<Output = Result<Response<Body>, Unsent>>>>;
 
+    fn place_in(room: &Room) -> Taken {
+        room.take(&Share::default(), 0).now_or_never().unwrap()
+    }
+
     /// So many calls that are ready to go, in order.
     fn waiting(queue: &mpsc::UnboundedSender<Waiting>, count: u8) -> Vec<Sending> {
         let send = |number| {
             let body = Bytes::from(vec![number]);
-            let mut sending = Box::pin(Queue(queue.clone()).send(PATH, HeaderMap::new(), body)) as Sending;
+            let mut sending =
+                Box::pin(Queue(queue.clone()).send(PATH, HeaderMap::new(), body, place_in(&Room::new())))
+                    as Sending;
             assert!((&mut sending).now_or_never().is_none(), "not answered");
             sending
         };
@@ -299,6 +321,18 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_call_that_has_gone_takes_room_until_it_is_answered_though_nobody_waits_for_that() {
+        let (room, (queue, mut calls, unanswered)) = (Room::new(), queue(Counter::default()));
+        let mut sending = Box::pin(Queue(queue).send(PATH, HeaderMap::new(), "1".into(), place_in(&room)));
+        assert!((&mut sending).now_or_never().is_none());
+        let (number, _) = next(&mut calls).await[0];
+        drop(sending);
+        assert_eq!(room.taken().0, 1);
+        unanswered.answer(vec![refusal(number, Status::unavailable(""))]);
+        assert_eq!(room.taken().0, 0);
+    }
+
     /// R27: only what was certainly not looked at may be sent again.
     #[tokio::test]
     async fn when_the_stream_ends_a_call_that_has_gone_is_perhaps_carried_out_and_no_other() {
@@ -309,7 +343,7 @@ mod tests {
         drop((calls, unanswered));
         assert!(matches!(gone.await, Err(Unsent::Perhaps(_))));
         assert!(matches!(in_queue.await, Err(Unsent::Certainly(_))));
-        let late = Queue(queue).send(PATH, HeaderMap::new(), Bytes::new()).await;
+        let late = Queue(queue).send(PATH, HeaderMap::new(), Bytes::new(), place_in(&Room::new())).await;
         assert!(matches!(late, Err(Unsent::Certainly(_))));
     }
 

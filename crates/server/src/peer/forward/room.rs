@@ -1,0 +1,133 @@
+//! How much may be on its way to other members, and to each of them.
+
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::peer::packed::BODY_BYTES_MAX;
+
+/// Calls that are forwarded at the same time; who comes later waits. As many as wait for the store in one process.
+pub(crate) const FORWARDED_MAX: usize = 8192;
+/// And the bytes of their requests together: more waits.
+const FORWARDED_BYTES_MAX: usize = 128 << 20;
+/// Of these, those of large requests on one connection: half of what the other end lets come before it has read it. HTTP/2 gives that
+/// out to whoever came first, so that with more, heartbeats and questions for revisions would wait until all have gone.
+const LARGE_BYTES_MAX: usize = 8 << 20;
+/// The bytes are counted in pieces of this size.
+const BYTES_PER_PERMIT: usize = 1 << 10;
+
+/// Room for what is forwarded to anybody.
+pub(crate) struct Room {
+    calls: Permits,
+    bytes: Permits,
+}
+
+/// What one connection may take of the [`Room`]: half, so that a member that sleeps keeps nothing from going to the others.
+pub(crate) struct Share {
+    room: Room,
+    large: Permits,
+}
+
+/// The room that one call takes, until it is dropped.
+pub(in crate::peer) struct Taken {
+    _large: Option<OwnedSemaphorePermit>,
+    _of_share: [OwnedSemaphorePermit; 2],
+    _of_room: [OwnedSemaphorePermit; 2],
+}
+
+impl Room {
+    pub(crate) fn new() -> Room {
+        Room::of(FORWARDED_MAX, FORWARDED_BYTES_MAX)
+    }
+
+    fn of(calls: usize, bytes: usize) -> Room {
+        Room { calls: Permits::new(calls), bytes: Permits::new(bytes / BYTES_PER_PERMIT) }
+    }
+
+    /// How many calls are being forwarded, and about how many bytes they take.
+    pub(crate) fn taken(&self) -> (usize, usize) {
+        (self.calls.taken(), self.bytes.taken() * BYTES_PER_PERMIT)
+    }
+
+    /// Waits until there is room for a call with a body of so many bytes, on the connection with this share. Cancel-safe.
+    pub(in crate::peer) async fn take(&self, share: &Share, bytes: usize) -> Taken {
+        let pieces = bytes / BYTES_PER_PERMIT + 1;
+        // The narrowest first: who waits there holds nothing that others need.
+        Taken {
+            _large: if bytes > BODY_BYTES_MAX { Some(share.large.take(pieces).await) } else { None },
+            _of_share: [share.room.calls.take(1).await, share.room.bytes.take(pieces).await],
+            _of_room: [self.calls.take(1).await, self.bytes.take(pieces).await],
+        }
+    }
+}
+
+impl Default for Share {
+    fn default() -> Share {
+        let room = Room::of(FORWARDED_MAX / 2, FORWARDED_BYTES_MAX / 2);
+        Share { room, large: Permits::new(LARGE_BYTES_MAX / BYTES_PER_PERMIT) }
+    }
+}
+
+struct Permits {
+    free: Arc<Semaphore>,
+    all: usize,
+}
+
+impl Permits {
+    fn new(all: usize) -> Permits {
+        Permits { free: Arc::new(Semaphore::new(all)), all }
+    }
+
+    fn taken(&self) -> usize {
+        self.all.saturating_sub(self.free.available_permits())
+    }
+
+    /// Who wants more than there are waits for all.
+    async fn take(&self, count: usize) -> OwnedSemaphorePermit {
+        let count = u32::try_from(count.min(self.all)).unwrap_or(u32::MAX);
+        self.free.clone().acquire_many_owned(count).await.expect("nobody closes it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// As many calls of this size as there is room for.
+    fn fill(room: &Room, share: &Share, bytes: usize) -> Vec<Taken> {
+        std::iter::from_fn(|| room.take(share, bytes).now_or_never()).collect()
+    }
+
+    #[test]
+    fn a_member_that_answers_nothing_leaves_room_for_the_others() {
+        for bytes in [100, BODY_BYTES_MAX, 1 << 20] {
+            let (room, asleep, awake) = (Room::new(), Share::default(), Share::default());
+            let unanswered = fill(&room, &asleep, bytes);
+            let mut waiting = pin!(room.take(&asleep, bytes));
+            assert!((&mut waiting).now_or_never().is_none());
+            assert!(room.take(&awake, bytes).now_or_never().is_some());
+            drop(unanswered);
+            assert!(waiting.now_or_never().is_some());
+            assert_eq!(room.taken(), (0, 0));
+        }
+    }
+
+    #[test]
+    fn small_calls_pass_large_ones_that_wait() {
+        let (room, share) = (Room::new(), Share::default());
+        let large = fill(&room, &share, 1536 << 10);
+        assert_eq!(large.len(), 5);
+        let mut waiting = pin!(room.take(&share, 1536 << 10));
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(room.take(&share, 100).now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_call_that_is_larger_than_the_room_goes_alone() {
+        assert_eq!(fill(&Room::new(), &Share::default(), 2 * FORWARDED_BYTES_MAX).len(), 1);
+    }
+}
