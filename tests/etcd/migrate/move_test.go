@@ -271,6 +271,21 @@ func TestAServerDoesNotBeginAnEmptyStoreWhereAnEtcdHasItsData(t *testing.T) {
 	}
 }
 
+func TestANewestRevisionThatTikvWouldNotTakeIsRefusedBeforeAnythingIsWritten(t *testing.T) {
+	t.Parallel()
+	etcd := connect(t, harness.StartEtcd(t))
+	for _, letter := range "abcdefg" {
+		etcd.put(strings.Repeat(string(letter), 1<<20), "", 0)
+	}
+	etcdctl(t, etcd.store, "del", "a", "z")
+	file := save(t, etcd.store)
+	result := harness.Run(t, "", harness.Binary(t, harness.OrlopBin),
+		"import", "--from-snapshot", file, "--engine", "tikv", "--pd-endpoints", "127.0.0.1:1")
+	if result.ExitCode != 1 || !strings.Contains(result.Stderr, "has changed 7 keys") {
+		t.Errorf("exit code %d:\n%s", result.ExitCode, result.Output())
+	}
+}
+
 func TestUsersAreRefused(t *testing.T) {
 	t.Parallel()
 	etcd := connect(t, harness.StartEtcd(t))

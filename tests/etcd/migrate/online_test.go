@@ -345,6 +345,27 @@ func TestASourceThatIsAwayForAWhileIsWaitedFor(t *testing.T) {
 	mustEqual(t, "in Orlop", startSwitched(t, dir, switched(t, etcd.store, dir), was).state(), was)
 }
 
+func TestASourceThatIsAwayDuringTheComparisonIsWaitedFor(t *testing.T) {
+	t.Parallel()
+	etcd := connect(t, harness.StartEtcd(t))
+	etcd.fillLarge(300)
+	var restarts atomic.Int64
+	// The copy takes 18 MiB, and the comparison as much.
+	endpoint := whenever(t, etcd.store, 27<<20, func() {
+		if restarts.Add(1) == 1 {
+			etcd.store.Kill9()
+			etcd.store.Restart()
+		}
+	})
+	dir := filepath.Join(t.TempDir(), "moved")
+	told := switched(t, &harness.Store{Endpoint: endpoint}, dir)
+	if restarts.Load() != 1 {
+		t.Errorf("27 MiB came %d times", restarts.Load())
+	}
+	was := connect(t, etcd.store).state()
+	mustEqual(t, "in Orlop", startSwitched(t, dir, told, was).state(), was)
+}
+
 // isBehind ends the move, and begins it anew where it had not everything.
 func isBehind(t *testing.T, move *mover, etcd *client, dir string) bool {
 	t.Helper()

@@ -81,8 +81,11 @@ impl AtOnce {
 
     /// Learns from an answer.
     pub(super) fn answered(&mut self, kvs: &[KeyValue]) {
+        if kvs.is_empty() {
+            return;
+        }
         let bytes: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        let fitting = BYTES_AT_ONCE * kvs.len().max(1) / bytes.max(1);
+        let fitting = BYTES_AT_ONCE * kvs.len() / bytes.max(1);
         // Slowly up: larger ones may follow.
         self.0 = fitting.min(self.0 * 2).clamp(1, KEYS_AT_ONCE_MAX);
     }

@@ -107,6 +107,10 @@ async fn import(arguments: &ImportArguments) -> Result<Loaded, ImportCommandFail
     let survey = Survey::of(&snapshot, &mut progress).map_err(|failure| failure.of(file, &place))?;
     let revision = survey.revision.get().checked_add(arguments.bump_revision);
     let revision = revision.ok_or(ImportCommandFailure::Revision(arguments.bump_revision))?;
+    let changed = || survey.changed_at(Revision::new(revision));
+    if !arguments.store.revision_limit().admits(changed()) {
+        return Err(ImportCommandFailure::LargeRevision(changed().count()));
+    }
 
     let founding = arguments.store.found().await?;
     let loaded = async {

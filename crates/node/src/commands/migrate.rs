@@ -103,11 +103,13 @@ struct SourceArguments {
 }
 
 impl SourceArguments {
-    async fn connect(&self) -> Result<Channel, ClientFailure> {
-        let Self { from, from_cacert, from_cert, from_key } = self;
+    async fn connect(&self, endpoint: &String) -> Result<Channel, ClientFailure> {
+        let Self { from_cacert, from_cert, from_key, .. } = self;
         let flags = Flags { endpoints: "--from", cacert: "--from-cacert" };
         let identity = from_cert.as_ref().zip(from_key.as_ref());
-        Servers { flags, endpoints: from, cacert: from_cacert, identity }.connect().await
+        Servers { flags, endpoints: std::slice::from_ref(endpoint), cacert: from_cacert, identity }
+            .connect()
+            .await
     }
 }
 

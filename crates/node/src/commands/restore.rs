@@ -59,7 +59,7 @@ pub struct RestoreArguments {
     next: Vec<PathBuf>,
     #[command(flatten)]
     pub(super) store: StoreArguments,
-    /// Go on so many revisions above the backup's
+    /// Go on so many revisions above the backup's; more than before, where a store was restored and served since the backup
     #[arg(long, value_name = "COUNT", default_value_t = BUMP, value_parser = clap::value_parser!(i64).range(1..))]
     bump_revision: i64,
     /// Mark history as compacted, which is always done; for command lines that are written for etcdutl

@@ -10,6 +10,7 @@ use clap::{Args, ValueEnum};
 use engine::{CommitError, Engine, FilePlace, ReadError, Snapshot, Usage, Verified};
 use engine_embedded::{EmbeddedEngine, OpenError, ReadOnlyEngine};
 use layout::KeySpace;
+use model::Key;
 use partition::{Import, ImportFailure};
 use thiserror::Error;
 
@@ -19,6 +20,8 @@ use crate::data_dir;
 /// As long as a server keeps old versions unless it is told otherwise.
 #[cfg(feature = "tikv")]
 const GC_LIFETIME: Duration = Duration::from_secs(600);
+/// What the changes of one revision may take on TiKV, which has 8 MiB for a record and what goes with it.
+const TIKV_REVISION_BYTES_MAX: usize = 6 << 20;
 /// One read of the engine's files takes so many bytes.
 const FILE_BYTES_PER_READ: usize = 1 << 20;
 /// What a new file system has in it.
@@ -129,8 +132,24 @@ impl StoreView {
 pub(super) struct Founding {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) space: KeySpace,
+    pub(super) revision_limit: RevisionLimit,
     /// The data directory, where it is marked.
     marked: Option<PathBuf>,
+}
+
+/// How large the newest revision of a store that is founded may be: its changes are one record of the log. None in a directory.
+#[derive(Clone, Copy)]
+pub(super) struct RevisionLimit(Option<usize>);
+
+impl RevisionLimit {
+    /// Whether it may have changed these keys.
+    pub(super) fn admits<'a>(self, keys: impl Iterator<Item = &'a Key>) -> bool {
+        /// Beside its key, at most: four revisions and counts, a lease and two lengths.
+        const CHANGE_BYTES: usize = 64;
+        self.0.is_none_or(|bytes_max| {
+            keys.map(|key| key.as_slice().len() + CHANGE_BYTES).sum::<usize>() <= bytes_max
+        })
+    }
 }
 
 impl Founding {
@@ -296,6 +315,10 @@ impl StoreArguments {
         self.engine() == StoreEngine::Embedded
     }
 
+    pub(super) fn revision_limit(&self) -> RevisionLimit {
+        RevisionLimit((!self.is_directory()).then_some(TIKV_REVISION_BYTES_MAX))
+    }
+
     /// Whether a data directory is empty or not there; before long work, so that it is not for nothing.
     pub(super) fn check_free(&self) -> Result<(), StoreFailure> {
         let dir = self.data_dir().to_owned();
@@ -352,7 +375,7 @@ impl StoreArguments {
             StoreEngine::Tikv => return Err(StoreFailure::NotBuilt),
         };
         let marked = self.is_marked().then(|| self.data_dir().to_owned());
-        Ok(Founding { engine, space, marked })
+        Ok(Founding { engine, space, revision_limit: self.revision_limit(), marked })
     }
 
     #[cfg(feature = "tikv")]

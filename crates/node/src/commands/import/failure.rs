@@ -17,6 +17,12 @@ pub(crate) enum ImportCommandFailure {
         /// What is wrong with it.
         source: snapshot::OpenError,
     },
+    /// The newest revision has changed so many keys, which are too many for the engine.
+    #[error(
+        "the snapshot's newest revision has changed {0} keys, more than TiKV takes in one record. Nothing was written: import \
+         with --bump-revision 1"
+    )]
+    LargeRevision(usize),
     /// An etcd runs on the file.
     #[error(
         "{} is in use: an etcd runs on it. Import what `etcdctl snapshot save` saves from that etcd, or stop it with SIGTERM \

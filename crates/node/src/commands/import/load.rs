@@ -68,6 +68,11 @@ impl Survey {
         Ok(survey)
     }
 
+    /// The keys that this revision has changed, if it is the newest one.
+    pub(super) fn changed_at(&self, revision: Revision) -> impl Iterator<Item = &Key> {
+        self.newest.iter().filter(move |(_, newest)| newest.revision == revision).map(|(key, _)| key)
+    }
+
     /// Imports the newest state, as that of `revision`.
     pub(super) async fn load(
         &self,

@@ -81,6 +81,11 @@ pub(crate) enum MigrateFailure {
          done as soon as a server has started there; else it goes on"
     )]
     Unclear { place: String, why: Box<MigrateFailure> },
+    #[error(
+        "the source's newest revision has changed {0} keys, more than TiKV takes in one record; nothing was switched. Put any \
+         key there, and run this again"
+    )]
+    LargeRevision(usize),
     #[error("stopped before everything was done; run the same command again, and it goes on")]
     Stopped,
     #[error("{0}; the alarm that fences the source is still raised: `etcdctl alarm disarm` clears it")]

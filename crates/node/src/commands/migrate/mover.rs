@@ -7,7 +7,7 @@ use base::SystemRandom;
 use engine::Engine;
 use layout::KeySpace;
 use model::Revision;
-use partition::{Arrival, Migration, MigrationFailure};
+use partition::{Arrival, Migration, MigrationFailure, Page};
 use tokio::time::MissedTickBehavior;
 
 use super::failure::MigrateFailure;
@@ -15,7 +15,7 @@ use super::source::{Head, Source};
 use super::watch::{Told, Watch};
 use super::{SourceArguments, stop::Stop};
 use crate::commands::bar::Bar;
-use crate::commands::store::Founding;
+use crate::commands::store::{Founding, RevisionLimit};
 
 /// A source that does not answer is asked so often, once in a second, before this ends; what got on starts the count anew.
 const TRIES_MAX: usize = 60;
@@ -52,6 +52,7 @@ pub(super) struct Mover<'a> {
     pub(super) place: &'a str,
     pub(super) bar: Bar,
     pub(super) stop: Stop,
+    pub(super) revision_limit: RevisionLimit,
     arguments: &'a SourceArguments,
     engine: Arc<dyn Engine>,
     space: KeySpace,
@@ -136,6 +137,7 @@ impl<'a> Mover<'a> {
             place,
             bar,
             stop,
+            revision_limit: founding.revision_limit,
             arguments,
             engine,
             space,
@@ -173,20 +175,46 @@ impl<'a> Mover<'a> {
                 ended => return ended,
             };
             tries = if *self.migration.state() == before { tries + 1 } else { 1 };
-            if tries > TRIES_MAX {
-                return Err(failure);
-            }
-            self.bar.say(format!("waiting for the source: {failure}"));
-            if self.stop.asked_within(TRY_AGAIN_AFTER).await {
-                return Ok(Ended::Stopped);
-            }
-            match Source::connect(self.arguments).await {
-                Ok(source) => self.source = source,
-                // The old connection fails too, and counts.
-                Err(failure) if failure.may_pass() => {}
-                Err(failure) => return Err(failure),
+            match self.wait_for_source(failure, tries).await {
+                Err(MigrateFailure::Stopped) => return Ok(Ended::Stopped),
+                waited => waited?,
             }
         }
+    }
+
+    /// The first keys from `start` on as they were at a revision. A source that does not answer for a while is waited for.
+    pub(super) async fn page_at(&mut self, start: &[u8], at: Revision) -> Result<Page, MigrateFailure> {
+        let mut tries = 0;
+        loop {
+            let read = tokio::select! {
+                biased;
+                () = self.stop.asked() => return Err(MigrateFailure::Stopped),
+                read = self.source.page(start, Some(at)) => read,
+            };
+            tries += 1;
+            match read {
+                Err(failure) if failure.may_pass() => self.wait_for_source(failure, tries).await?,
+                read => return read,
+            }
+        }
+    }
+
+    /// Pauses and connects anew, after so many tries in a row have failed; gives the failure back when they are too many.
+    async fn wait_for_source(&mut self, failure: MigrateFailure, tries: usize) -> Result<(), MigrateFailure> {
+        if tries > TRIES_MAX {
+            return Err(failure);
+        }
+        self.bar.say(format!("waiting for the source: {failure}"));
+        if self.stop.asked_within(TRY_AGAIN_AFTER).await {
+            return Err(MigrateFailure::Stopped);
+        }
+        match Source::connect(self.arguments).await {
+            Ok(source) => self.source = source,
+            // The old connection fails too, and counts.
+            Err(failure) if failure.may_pass() => {}
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
     }
 
     async fn run_connected(&mut self, until: Until) -> Result<Ended, MigrateFailure> {

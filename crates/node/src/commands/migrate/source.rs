@@ -9,7 +9,7 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, AuthStatusRequest, RangeRequest, ResponseHeader,
+    AlarmMember, AlarmRequest, AlarmType, AuthStatusRequest, RangeRequest, RangeResponse, ResponseHeader,
     alarm_request::AlarmAction,
 };
 use proto::mvccpb::KeyValue;
@@ -19,9 +19,11 @@ use super::SourceArguments;
 use super::failure::MigrateFailure;
 use super::watch::Watch;
 use crate::commands::ask::{self, ALL, AtOnce, in_time};
+use crate::commands::client::ClientFailure;
 
 #[cfg(test)]
 mod tests;
+mod window;
 
 /// The largest answer that is taken: far above the largest value that a server has, or a piece of a revision.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
@@ -42,19 +44,42 @@ pub(super) struct Source {
     maintenance: MaintenanceClient<Channel>,
     auth: AuthClient<Channel>,
     at_once: AtOnce,
+    /// Where the page behind the last one begins, and where its range ends.
+    next: Option<(Bytes, Option<Bytes>)>,
 }
 
 impl Source {
+    /// The first member that answers. One that is cut off from the others takes connections too.
     pub(super) async fn connect(arguments: &SourceArguments) -> Result<Source, MigrateFailure> {
-        let channel = arguments.connect().await?;
-        Ok(Source {
+        let mut reasons = Vec::new();
+        for endpoint in &arguments.from {
+            let mut source = match arguments.connect(endpoint).await {
+                Ok(channel) => Source::over(channel),
+                Err(ClientFailure::Unreachable(reason)) => {
+                    reasons.push(reason);
+                    continue;
+                }
+                Err(failure) => return Err(failure.into()),
+            };
+            match source.head().await {
+                Err(failure) if failure.may_pass() => reasons.push(format!("{endpoint}: {failure}")),
+                // What else is wrong shows again, and may have better words then.
+                Ok(_) | Err(_) => return Ok(source),
+            }
+        }
+        Err(ClientFailure::Unreachable(reasons.join("; ")).into())
+    }
+
+    fn over(channel: Channel) -> Source {
+        Source {
             kv: KvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
             leases: LeaseClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
             watches: WatchClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
             maintenance: MaintenanceClient::new(channel.clone()),
             auth: AuthClient::new(channel),
             at_once: AtOnce::default(),
-        })
+            next: None,
+        }
     }
 
     /// The newest revision, which is linearizable. Cheap.
@@ -85,34 +110,55 @@ impl Source {
         }
     }
 
-    /// The first keys from `start` on: as they are now, or as they were at a revision.
+    /// Some of the first keys from `start` on: each as it was at some moment of the call, or as they were at a
+    /// revision. There are none only where there are no more.
     pub(super) async fn page(&mut self, start: &[u8], at: Option<Revision>) -> Result<Page, MigrateFailure> {
-        let key = if start.is_empty() { ALL } else { start };
+        let mut start = Bytes::copy_from_slice(if start.is_empty() { ALL } else { start });
+        let mut end = self.next.take().filter(|(next, _)| *next == start).and_then(|(_, end)| end);
+        loop {
+            let RangeResponse { header, kvs, more, .. } = self.range(&start, end.as_ref(), at).await?;
+            let at = revision_of(header.ok_or(MigrateFailure::Sent("no header"))?.revision)?;
+            let versions = kvs.into_iter().map(copied).collect::<Result<Vec<_>, _>>()?;
+            let is_outside = |Copied { key, .. }: &Copied| {
+                *key.bytes() < start || end.as_ref().is_some_and(|end| key.bytes() >= end)
+            };
+            if !versions.is_sorted_by(|a, b| a.key < b.key) || versions.iter().any(is_outside) {
+                return Err(MigrateFailure::Sent("keys that are not in their order"));
+            }
+            (start, end) = match (more, versions.last(), end) {
+                (true, Some(Copied { key, .. }), _) => {
+                    (key.successor().bytes().clone(), window::after_full(&start, key.as_slice()))
+                }
+                (true, None, _) => return Err(MigrateFailure::Sent("a page without a key")),
+                (false, _, Some(end)) => (end.clone(), window::wider(&end)),
+                (false, _, None) => return Ok(Page { versions, at, rest: None }),
+            };
+            if !versions.is_empty() {
+                self.next = Some((start.clone(), end));
+                return Ok(Page { versions, at, rest: Key::new(start).ok() });
+            }
+        }
+    }
+
+    /// As many of the first keys of a range as are taken at a time.
+    async fn range(
+        &mut self,
+        start: &Bytes,
+        end: Option<&Bytes>,
+        at: Option<Revision>,
+    ) -> Result<RangeResponse, MigrateFailure> {
         loop {
             let request = RangeRequest {
-                key: Bytes::copy_from_slice(key),
-                range_end: ALL.into(),
+                key: start.clone(),
+                range_end: end.cloned().unwrap_or(ALL.into()),
                 limit: i64::try_from(self.at_once.keys()).unwrap_or(i64::MAX),
                 revision: at.map_or(0, Revision::get),
                 ..RangeRequest::default()
             };
             match in_time(self.kv.range(request)).await {
                 Ok(answer) => {
-                    let answer = answer.into_inner();
-                    self.at_once.answered(&answer.kvs);
-                    let header = answer.header.ok_or(MigrateFailure::Sent("no header"))?;
-                    let versions = answer.kvs.into_iter().map(copied).collect::<Result<Vec<_>, _>>()?;
-                    if !versions.is_sorted_by(|a, b| a.key < b.key)
-                        || versions.first().is_some_and(|first| first.key.as_slice() < key)
-                    {
-                        return Err(MigrateFailure::Sent("keys that are not in their order"));
-                    }
-                    let rest = match (answer.more, versions.last()) {
-                        (false, _) => None,
-                        (true, Some(last)) => Some(last.key.successor()),
-                        (true, None) => return Err(MigrateFailure::Sent("a page without a key")),
-                    };
-                    return Ok(Page { versions, at: revision_of(header.revision)?, rest });
+                    self.at_once.answered(&answer.get_ref().kvs);
+                    return Ok(answer.into_inner());
                 }
                 Err(why) if self.at_once.is_too_many(&why) => {}
                 Err(why) => return Err(why.into()),

@@ -143,6 +143,9 @@ async fn end(mover: &mut Mover<'_>, equal: &Equal) -> Result<Option<Moved>, Migr
     if mover.source.leases().await? != leases || mover.source.head().await?.revision != revision {
         return Ok(None);
     }
+    if !mover.revision_limit.admits(changes.iter().map(|change| &change.key)) {
+        return Err(MigrateFailure::LargeRevision(changes.len()));
+    }
     mover.bar.say("switching".to_owned());
     let moved = Moved { revision, keys: equal.keys, bytes: equal.bytes, leases: leases.len() };
     let ending = Ending { revision, leases: leases.into_iter().collect(), changes, replaced };
@@ -191,12 +194,7 @@ async fn compare(mover: &mut Mover<'_>) -> Result<Option<Equal>, MigrateFailure>
     let mut equal = Equal { revision, keys: 0, bytes: 0, hanging: HashMap::new() };
     let mut rest = Some(Bytes::new());
     while let Some(start) = rest {
-        let read = tokio::select! {
-            biased;
-            () = mover.stop.asked() => return Err(MigrateFailure::Stopped),
-            read = mover.source.page(&start, Some(revision)) => read,
-        };
-        let page: Page = match read {
+        let page = match mover.page_at(&start, revision).await {
             Ok(page) => page,
             Err(MigrateFailure::Server(status)) if is_compacted(&status) => return Ok(None),
             Err(failure) => return Err(failure),

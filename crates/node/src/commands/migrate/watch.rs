@@ -18,7 +18,7 @@ use crate::commands::ask::ALL;
 
 /// How often a source is asked how far a watch is, when it says nothing. It does not answer while it is behind.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// And how often at most.
+/// And how often in a row at most.
 const ASKED_TIMES_MAX: usize = 120;
 
 /// What a watch tells.
@@ -88,7 +88,9 @@ impl Watch {
     /// All changes of the revision that this was opened at, which is the newest one.
     pub(super) async fn first_revision(mut self, at: Revision) -> Result<Option<Vec<Known>>, MigrateFailure> {
         let mut found = Vec::new();
-        for _ in 0..ASKED_TIMES_MAX {
+        let mut asked = 0;
+        while asked < ASKED_TIMES_MAX {
+            asked += 1;
             let ask =
                 WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
             // One that waits to be sent is enough.
@@ -103,6 +105,10 @@ impl Watch {
                 let some = known(response)?;
                 let is_progress = some.is_empty() && !is_created;
                 let is_last = !some.is_empty() && !is_cut;
+                if !some.is_empty() {
+                    // etcd takes seconds for each fragment of a large revision.
+                    asked = 0;
+                }
                 found.extend(some.into_iter().filter(|known| known.arrival.revision() == at));
                 if is_last || (is_progress && through >= at.get()) {
                     return Ok(Some(found));

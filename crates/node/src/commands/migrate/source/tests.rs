@@ -11,6 +11,7 @@ use proto::etcdserverpb::{
 };
 use proto::service::maintenance_server::{Maintenance, MaintenanceServer};
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
@@ -73,15 +74,37 @@ impl Maintenance for Members {
     }
 }
 
+/// Serves this, and says where.
+async fn served(routes: Routes) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(Server::builder().serve_with_incoming(routes, TcpListenerStream::new(listener)));
+    url
+}
+
+fn of(from: Vec<String>) -> SourceArguments {
+    SourceArguments { from, from_cacert: None, from_cert: None, from_key: None }
+}
+
+#[tokio::test]
+async fn a_member_without_a_leader_is_passed_over() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let cut_off = format!("http://{}", listener.local_addr().unwrap());
+    let no_leader = InterceptorLayer::new(|_| Err(Status::unavailable("etcdserver: no leader")));
+    let server = Server::builder().layer(no_leader).add_service(MaintenanceServer::new(Members::default()));
+    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    let sound = served(Routes::new(MaintenanceServer::new(Members::default()))).await;
+    let mut source = Source::connect(&of(vec![cut_off.clone(), sound])).await.unwrap();
+    assert!(!source.is_fenced().await.unwrap());
+    let alone = Source::connect(&of(vec![cut_off])).await.err().unwrap();
+    assert!(alone.may_pass() && alone.to_string().contains("no leader"), "{alone}");
+}
+
 #[tokio::test]
 async fn a_fence_goes_under_whichever_member_has_it_and_one_that_stays_is_told() {
     let members = Members::default();
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let from = vec![format!("http://{}", listener.local_addr().unwrap())];
-    let server = Server::builder().add_service(MaintenanceServer::new(members.clone()));
-    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-    let arguments = SourceArguments { from, from_cacert: None, from_cert: None, from_key: None };
-    let mut source = Source::connect(&arguments).await.unwrap();
+    let url = served(Routes::new(MaintenanceServer::new(members.clone()))).await;
+    let mut source = Source::connect(&of(vec![url])).await.unwrap();
     for (raised, goes) in [(vec![3, 9], true), (vec![3, FULL], false)] {
         members.0.lock().unwrap().extend(raised);
         assert_eq!(source.unfence().await.unwrap(), goes);

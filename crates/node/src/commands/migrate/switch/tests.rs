@@ -121,7 +121,7 @@ async fn keys_that_have_outlived_their_leases_are_in_the_way_and_the_leases_are_
     let equal = compare(&mut mover).await.unwrap().unwrap();
     // Other keys go meanwhile, as those of Kubernetes' events do.
     let other = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
-    KvClient::new(arguments.from.connect().await.unwrap()).delete_range(other).await.unwrap();
+    KvClient::new(arguments.from.connect(&from).await.unwrap()).delete_range(other).await.unwrap();
     let failure = end_when_still(&mut mover, equal).await.err().unwrap().to_string();
     assert!(failure.contains("with \"lease\":1, \"lease\":2, "), "{failure}");
     assert!(failure.contains(", \"lease\":20 and 2 more: "), "{failure}");
@@ -148,7 +148,7 @@ async fn nothing_is_compared_between_two_pieces_of_a_revision() {
     let arguments = to_move(&from, temp.path());
     let founding = in_memory(&arguments).await;
     let mut writer = JoinSet::new();
-    writer.spawn(write(arguments.from.connect().await.unwrap()));
+    writer.spawn(write(arguments.from.connect(&from).await.unwrap()));
     let source = Source::connect(&arguments.from).await.unwrap();
     let stop = Stop::listen().unwrap();
     let mut mover = Mover::open((&arguments.from, "here"), source, &founding, stop).await.unwrap();
@@ -159,5 +159,28 @@ async fn nothing_is_compared_between_two_pieces_of_a_revision() {
         compare(&mut mover).await.unwrap();
     };
     written.unwrap();
+    running.drain().await.unwrap();
+}
+
+#[cfg(feature = "tikv")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newest_revision_that_tikv_would_not_take_is_refused_until_there_is_another() {
+    let temp = tempfile::tempdir().unwrap();
+    let (from, running) = serve(["--engine=memory", "--name=a"]).await;
+    let arguments = to_move(&from, temp.path());
+    let to_tikv = read(&["migrate", "--from=a:1", "--engine=tikv", "--pd-endpoints=pd:1"]);
+    let Command::Operate(command) = to_tikv else { panic!("no command") };
+    let OperatorCommand::Migrate(to_tikv) = *command else { panic!("another command") };
+    let mut founding = in_memory(&arguments).await;
+    founding.revision_limit = to_tikv.store.revision_limit();
+    let mut kv = KvClient::new(arguments.from.connect(&from).await.unwrap());
+    for byte in b'a'..=b'g' {
+        kv.put(PutRequest { key: vec![byte; 1 << 20].into(), ..PutRequest::default() }).await.unwrap();
+    }
+    let all = DeleteRangeRequest { key: "a".into(), range_end: "z".into(), prev_kv: false };
+    kv.delete_range(all).await.unwrap();
+    assert!(matches!(move_to(&founding, &arguments).await, Err(MigrateFailure::LargeRevision(7))));
+    kv.put(PutRequest { key: "any".into(), ..PutRequest::default() }).await.unwrap();
+    assert_eq!(move_to(&founding, &arguments).await.unwrap().keys, 1);
     running.drain().await.unwrap();
 }
