@@ -48,13 +48,14 @@ func TestStorageSuite(t *testing.T) {
 	check(t, suitePackages, map[string]string{binaryVariable: program(t, binaryVariable)})
 }
 
-// TestStorageSuiteOnAFleet runs it against two servers on TiKV, of which the one that is asked does not lead, with the
-// keys in several partitions.
+// TestStorageSuiteOnAFleet runs it against two servers on TiKV, of which the one that is asked does not lead and owns
+// nothing, with the keys in several partitions.
 func TestStorageSuiteOnAFleet(t *testing.T) {
 	check(t, storePackage, map[string]string{
 		binaryVariable: program(t, fleetVariable),
 		"FLEET_ORLOP":  program(t, binaryVariable),
 		"FLEET_SPLITS": splits,
+		"FLEET_OWNERS": "leader",
 		"FLEET_PD":     os.Getenv("ORLOP_TEST_PD"),
 	})
 }

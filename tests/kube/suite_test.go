@@ -34,16 +34,12 @@ type part struct {
 	run  func(*suite)
 }
 
-// ofTheControlPlane are everyday parts, too, in which a fleet can do nothing that one server does not.
-var ofTheControlPlane = []part{
+// everyday are the parts that each have a namespace of their own and leave the control plane as they found it.
+var everyday = []part{
 	{"CustomResourcesLiveAndDieWithTheirDefinition", customResourcesLiveAndDieWithTheirDefinition},
 	{"OversizedObjectIsRefusedWithTheReason", oversizedObjectIsRefusedWithTheReason},
 	{"KubectlWatchSeesChanges", kubectlWatchSeesChanges},
 	{"ManifestsPassTheServersDryRun", manifestsPassTheServersDryRun},
-}
-
-// everyday are the parts that each have a namespace of their own and leave the control plane as they found it.
-var everyday = []part{
 	{"ReadinessChecksAllPass", readinessChecksAllPass},
 	{"NamespaceTakesItsContentsAlong", namespaceTakesItsContentsAlong},
 	{"DeploymentRunsOnNodesTheSchedulerChose", deploymentRunsOnNodesTheSchedulerChose},
@@ -63,13 +59,13 @@ func TestKubernetes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	startSuite(t, kind).run(ofTheControlPlane, everyday, []part{
+	startSuite(t, kind).run(everyday, []part{
 		{"CrashOfTheStoreLosesNothing", crashOfTheStoreLosesNothing},
 		{"ReadinessChecksAllPassAtTheEnd", readinessChecksAllPass},
 	})
 }
 
-// TestKubernetesOnAFleet runs what may depend on it on three servers, all of which the apiserver knows.
+// TestKubernetesOnAFleet runs every part on three servers, all of which the apiserver knows.
 func TestKubernetesOnAFleet(t *testing.T) {
 	if os.Getenv("ORLOP_KUBE_STORE") != "" {
 		t.Skip("ORLOP_KUBE_STORE asks for one kind of store only")

@@ -146,6 +146,19 @@ func failTheEngine(r *run) {
 	r.pause(r.between(time.Second, 2*time.Second))
 }
 
+// jumpTheClock puts PD's clock ahead, by which the leader's lease, locks and the age of snapshots go: all of them run out at once.
+func jumpTheClock(r *run) {
+	if r.fleet.tikv.IsReal() {
+		r.Log("the clock of a real PD is its machine's: its regions move instead")
+		moveRegions(r)
+		return
+	}
+	for _, jump := range []time.Duration{r.between(time.Second, 5*time.Second), time.Minute, time.Hour} {
+		r.fleet.engine("/advance", "ms", strconv.FormatInt(jump.Milliseconds(), 10))
+		r.pause(r.between(300*time.Millisecond, time.Second))
+	}
+}
+
 // moveRegions splits the regions of TiKV among the records and gives the new ones other leaders.
 func moveRegions(r *run) {
 	for range 4 {

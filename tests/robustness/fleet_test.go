@@ -43,8 +43,8 @@ func TestAFleetWhoseEngineFailsWhilePartitionsAreSplitAndMoved(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.EtcdPutDeleteLease,
 		fleetOn:    harness.StartTikv(t),
-		strike:     inTurn(failTheEngine, moveRegions, splitAndMove, failTheEngine, stopTheLeader(0)),
-		strikesMin: 5,
+		strike:     inTurn(failTheEngine, moveRegions, splitAndMove, failTheEngine, jumpTheClock, stopTheLeader(0)),
+		strikesMin: 6,
 	})
 }
 

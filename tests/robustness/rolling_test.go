@@ -3,6 +3,7 @@ package robustness
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -37,6 +38,7 @@ func TestARollingRestartFailsNoRequest(t *testing.T) {
 	defer client.Close()
 	var stop atomic.Bool
 	var answered atomic.Int64
+	var waits longestWaits
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer stop.Store(true)
@@ -45,9 +47,11 @@ func TestARollingRestartFailsNoRequest(t *testing.T) {
 		key := fmt.Sprintf("%s/rolling-%d", begins[number%len(begins)], number)
 		clients.Go(func() {
 			for count := 0; !stop.Load(); count++ {
+				begun := time.Now()
 				if err := writeOrRead(client, key, count); err != nil {
 					t.Errorf("request %d of %s: %v", count, key, err)
 				}
+				waits.note(time.Since(begun))
 				answered.Add(1)
 			}
 		})
@@ -55,12 +59,41 @@ func TestARollingRestartFailsNoRequest(t *testing.T) {
 	for range rollingRounds {
 		for _, m := range f.members {
 			enough := answered.Load() + rollingBetween
+			waits.begin()
 			m.Restart()
 			harness.Eventually(t, "requests are answered", func() bool { return answered.Load() >= enough })
 		}
 	}
 	f.KeepRunning()
 	t.Logf("%d requests over %d restarts", answered.Load(), rollingRounds*len(f.members))
+	t.Logf("the longest that a request took, in each of them: %v", waits.all())
+}
+
+// longestWaits are measured and not judged: they depend on the machine.
+type longestWaits struct {
+	mu      sync.Mutex
+	ofParts []time.Duration
+}
+
+// begin begins the next part of the test.
+func (w *longestWaits) begin() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.ofParts = append(w.ofParts, 0)
+}
+
+func (w *longestWaits) note(wait time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if last := len(w.ofParts) - 1; last >= 0 {
+		w.ofParts[last] = max(w.ofParts[last], wait.Round(time.Millisecond))
+	}
+}
+
+func (w *longestWaits) all() []time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clone(w.ofParts)
 }
 
 // writeOrRead puts a number, or finds the one that was put last.

@@ -192,7 +192,7 @@ async fn each_server_carries_out_its_share_with_one_commit_for_a_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_go_to_their_owners_many_in_a_message() {
+async fn calls_go_to_their_owners_many_in_a_message_and_share_commits() {
     const AT_ONCE: usize = 1000;
     let cluster = Cluster::start();
     let members = spread_for_long(&cluster).await;
@@ -205,8 +205,17 @@ async fn calls_go_to_their_owners_many_in_a_message() {
     let (calls, messages) =
         ("orlop_forwarded_calls_total{outcome=\"answered\"}", "orlop_forwarding_messages_total");
     let before = (count(calls), count(messages));
+    let commits = || {
+        let committed = "orlop_engine_commits_total{outcome=\"committed\"}";
+        members.iter().map(|member| member.metric(committed).unwrap()).collect::<Vec<_>>()
+    };
+    let commits_before = commits();
     let writes = (0..AT_ONCE).map(|number| put(&channel, KEYS[number % KEYS.len()], "1"));
     futures_util::future::join_all(writes).await.into_iter().collect::<Result<Vec<_>, _>>().unwrap();
+    for (after, before) in commits().into_iter().zip(commits_before) {
+        let (commits, share) = (after - before, AT_ONCE as u64 / 3);
+        assert!(commits < share / 2, "{commits} commits for {share} writes");
+    }
     let (calls, messages) = (count(calls) - before.0, count(messages) - before.1);
     println!("{calls} calls went in {messages} messages");
     assert!((AT_ONCE / 2..AT_ONCE).contains(&(calls as usize)), "those of two thirds of the keys");

@@ -169,6 +169,19 @@ async fn more_keys_than_tikv_takes_at_once_are_refused_and_can_be_deleted_in_par
 }
 
 #[tokio::test]
+async fn who_leads_has_tikv_forget_old_versions() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let (endpoints, prefix) = (cluster.endpoints(), cluster.prefix());
+    let flags = [FREE_PORT, FREE_PEER_PORT, "--engine=tikv", &endpoints, &prefix, "--tikv-gc-lifetime=1m"];
+    let mut server = Program::start(&flags);
+    ready(&server.address()).await;
+    // The first time is half of the lifetime away.
+    while cluster.admin("/safepoint") == "0" {
+        pause().await;
+    }
+}
+
+#[tokio::test]
 async fn it_waits_for_pd_alive_and_not_ready() {
     if Cluster::is_real() {
         println!("a PD that is not there yet cannot be a real one: not run on ORLOP_TEST_PD");

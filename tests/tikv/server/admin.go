@@ -16,6 +16,7 @@ const Usage = `  /split?key=K                    a region begins at K
   /cut?region=ID                  as /stop, only for who was given that address
   /regions                        all of them
   /advance?ms=N                   PD's clock moves on
+  /safepoint                      below which timestamp old versions are forgotten
   /pd9                            PD keeps safe points as from 9.0 on
   /member?url=URL                 PD names a second member, which is whatever listens there
   /silence                        whoever gets timestamps hears nothing more, unless it connects anew
@@ -53,6 +54,11 @@ func (c *cluster) admin() http.Handler {
 			return
 		}
 		c.clock.advance(numbers["ms"])
+	})
+	mux.HandleFunc("/safepoint", func(w http.ResponseWriter, _ *http.Request) {
+		c.gc.mu.Lock()
+		defer c.gc.mu.Unlock()
+		fmt.Fprint(w, c.gc.safe)
 	})
 	mux.HandleFunc("/pd9", func(http.ResponseWriter, *http.Request) {
 		c.gc.mu.Lock()

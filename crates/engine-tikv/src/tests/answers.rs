@@ -45,6 +45,7 @@ async fn a_commit_whose_answer_is_lost_is_undetermined_and_the_batch_is_whole() 
     two.cluster.inject("KvCommit", "lose", &two.slot, BEYOND_RETRIES).await;
     let answer = engine.commit(two.batch()).await;
     assert!(matches!(answer, Err(CommitError::Undetermined(_))), "{answer:?}");
+    assert_eq!(two.cluster.calls("KvBatchRollback").await, 0, "R9");
     assert_eq!(two.found(&engine).await, [true, true]);
 }
 

@@ -125,6 +125,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_busy_resource_of_kubernetes_has_a_partition_to_itself() {
+        let map = partitions("kubernetes").unwrap();
+        let place = |resource: &str| map.place_of(format!("/registry/{resource}/default/x").as_bytes());
+        let (busy, beside) = (
+            ["events", "leases", "minions", "pods"],
+            ["endpoints", "limitranges", "namespaces", "podtemplates"],
+        );
+        for resource in busy {
+            let mut others = busy.iter().chain(&beside).filter(|other| **other != resource);
+            assert!(others.all(|other| place(other) != place(resource)), "{resource}");
+        }
+    }
+
+    #[test]
     fn a_collector_is_one_address_in_the_clear_or_with_tls() {
         assert_eq!(collector("http://localhost:4317").unwrap(), "localhost:4317");
         assert_eq!(collector("https://a:4317/").unwrap(), "https://a:4317");

@@ -70,6 +70,33 @@ async fn what_is_split_goes_on_where_it_was_and_moves_no_data() {
 }
 
 #[tokio::test]
+async fn a_list_in_pages_goes_on_over_splits_with_the_keys_and_counts_of_its_revision() {
+    for settings in [retentive(), forgetful()] {
+        let machine = Machine::start(settings).await;
+        let names = ["a", "c", "e", "g", "i", "k"];
+        for name in names {
+            machine.put(name, "1").await;
+        }
+        let at = ReadRevision::At(Revision::new(machine.revision()));
+        let mut rest = KeyRange::all();
+        // Behind the page that comes next, within it, and where it begins.
+        for (page, border) in ["f", "g", "i"].into_iter().enumerate() {
+            machine.store.keys.split(key(border)).await.unwrap();
+            let (gone, new) = (names[2 * page + 1], format!("{}+", names[2 * page]));
+            machine.txn(Txn::only(delete_op(gone))).await.unwrap();
+            machine.put(&new, "2").await;
+            let view = machine.store.keys.view(at).await.unwrap();
+            let outcome = view.range(&RangeOp { limit: 2, ..RangeOp::of(rest.clone()) }).await.unwrap();
+            let found: Vec<_> =
+                outcome.versions.iter().map(|kv| layout::object::key_of(kv).unwrap()).collect();
+            assert_eq!(found, names[2 * page..][..2]);
+            assert_eq!(outcome.count, names.len() - 2 * page);
+            rest = rest.rest_after(&key(gone)).unwrap();
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_new_log_begins_with_a_takeover_and_the_old_one_is_fenced_in_the_same_batch() {
     let machine = Machine::start(retentive()).await;
     machine.put("z", "1").await;

@@ -1,8 +1,9 @@
 // Command fleet takes the place of `orlop` in suites that start one server and talk to it: it starts a TiKV cluster for
-// tests, a server that leads the store on it, and then the server that the suite asked for, which owns nothing. So
-// whatever the suite asks is forwarded to the leader, or answered from a copy of its state.
+// tests, a server that leads the store on it, and then the server that the suite asked for. So whatever the suite
+// asks is forwarded to the leader, or answered from a copy of its state, but for partitions that the second one is given.
 //
 // FLEET_ORLOP names the orlop to start, FLEET_SPLITS the keys at which its partitions begin, if there are to be several.
+// FLEET_OWNERS is their --partition-owners: with `leader` it is given none.
 // FLEET_PD is the address of a real cluster to use, in which the store gets a key prefix of its own.
 // The arguments are those of `orlop serve`; --data-dir and --name are left out, because the records are in TiKV
 // and each server needs a name of its own. SIGTERM and SIGINT end both servers; the exit code is 0 when theirs were.
@@ -32,6 +33,7 @@ import (
 const (
 	binaryVariable = "FLEET_ORLOP"
 	splitsVariable = "FLEET_SPLITS"
+	ownersVariable = "FLEET_OWNERS"
 	pdVariable     = "FLEET_PD"
 	// A server is ready in well under a second; the rest is room for a busy machine.
 	readyDeadline = 5 * time.Minute
@@ -74,6 +76,9 @@ func run(args []string) (int, error) {
 		"--key-prefix", fmt.Sprintf("orlop-test/%016x/", rand.Uint64()))
 	if splits := os.Getenv(splitsVariable); splits != "" {
 		common = append(common, "--initial-partition-splits", splits)
+	}
+	if owners := os.Getenv(ownersVariable); owners != "" {
+		common = append(common, "--partition-owners", owners)
 	}
 	urls := value(args, "--listen-client-urls")
 	ended := make(chan error, 2)
