@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{Failure, PlantedBug, is_planted};
 use layout::log::{Epoch, Incarnation, Slot};
 use layout::map::PartitionMap;
-use model::{Event, LeaseId, Revision};
+use model::{Event, LeaseId};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
@@ -276,7 +276,7 @@ impl Assigned {
             let events = match &tried {
                 // Revisions are all that it could have written with.
                 Ok(_) if !was_writing => Ok(Vec::new()),
-                Ok(_) => self.events_after(open.slot).await.map_err(OpenFailure::from),
+                Ok(taken) => self.events_between(open.slot, taken).await.map_err(OpenFailure::from),
                 Err(failure) => Err(failure.clone()),
             };
             match (tried, events) {
@@ -333,8 +333,10 @@ impl Assigned {
         }
     }
 
-    async fn events_after(&self, slot: Slot) -> Result<Vec<Arc<Event>>, ReadFailure> {
-        self.assignments.inner.shared.events_after((self.tenure.partition, slot), Revision::MAX).await
+    /// What the owner has written behind `slot`. Behind the takeover the next leader may have written by now, with revisions that
+    /// this one had lent: that would be published here without what came before it in other partitions.
+    async fn events_between(&self, slot: Slot, taken: &Taken) -> Result<Vec<Arc<Event>>, ReadFailure> {
+        self.assignments.inner.shared.events_after((self.tenure.partition, slot), taken.record.revision).await
     }
 
     fn next_epoch(&self, office: &Office) -> Option<Epoch> {

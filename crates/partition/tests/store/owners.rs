@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, ManualClock, SeededRandom, Shutdown, Supervisor};
-use engine::fault::{CommitFault, FaultEngine};
+use engine::fault::{CommitFault, FaultEngine, ReadFault};
 use engine::{Engine, MemoryEngine};
 use layout::log::{Epoch, Incarnation};
 use layout::map::PartitionMap;
@@ -317,6 +317,37 @@ async fn an_owner_that_does_not_get_done_holds_nobody_up_for_long() {
         assert_eq!(assignments.failures(member), 2);
     })
     .await;
+}
+
+/// Whichever read it sleeps over. The next leader gives out the same revisions again, as nobody has seen them.
+#[tokio::test]
+async fn a_leader_that_sleeps_while_it_takes_a_partition_back_takes_nothing_of_the_next_one_for_its_owners() {
+    for reads_before in 0..12 {
+        let (clock, memory) = (Arc::<ManualClock>::default(), Arc::new(MemoryEngine::new()));
+        let settings = Settings { partitions: PartitionMap::split_at(&[key("m")]).unwrap(), ..retentive() };
+        let engine = way_to(memory.clone(), &clock);
+        let leader = Store::open(world(engine.clone(), clock.clone(), 1), settings.clone()).await.unwrap();
+        let over = Shutdown::new();
+        let lending = over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, hears| {
+            says.send(FromOwner::Owns(tenure)).unwrap();
+            says.send(FromOwner::Take(tenure, 1, 2, Vec::new())).unwrap();
+            assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
+            let passing = std::iter::repeat_n(ReadFault::Pass, reads_before);
+            engine.script_reads(passing.chain([ReadFault::Delay(SLOW)]));
+            says.send(FromOwner::Released(tenure)).unwrap();
+            settle().await;
+            let next = Store::open(world(memory, clock.clone(), 2), settings).await.unwrap();
+            for (name, revision) in [("z", 2), ("a", 3)] {
+                assert_eq!(next.keys.txn(put(name, "")).await.unwrap().revision, Revision::new(revision));
+            }
+            pass(&clock, SLOW).await;
+            over.begin();
+            std::future::pending().await
+        });
+        // The partition may never be here again.
+        over.or(lending).await.unwrap_err();
+        assert_eq!(leader.keys.published(), Revision::FIRST, "it knows nothing of 2");
+    }
 }
 
 #[tokio::test]
