@@ -213,6 +213,22 @@ impl<M: Model> Search<'_, M> {
     }
 }
 
+/// The state at the end of the steps with these words, of which none may break a promise.
+#[cfg(test)]
+pub(crate) fn follow<M: Model>(model: &M, way: &[&str]) -> M::State {
+    way.iter().fold(model.start(), |state, words| {
+        let mut steps = Steps::new(true);
+        model.steps(&state, &mut steps);
+        let there: Vec<_> = steps.list.iter().map(|step| step.words.clone()).collect();
+        let Some(mut step) = steps.list.into_iter().find(|step| step.words == *words) else {
+            panic!("{words:?} is not among {there:#?}");
+        };
+        model.normalize(&mut step.state);
+        assert_eq!(step.violation.or_else(|| model.violation(&step.state)), None, "{words}");
+        step.state
+    })
+}
+
 fn fingerprint(state: &impl Hash) -> u128 {
     let half = |seed| u128::from(FixedState::with_seed(seed).hash_one(state));
     half(1) << 64 | half(2)

@@ -111,6 +111,11 @@ impl Clients {
         self.writes[write] = Write { fate: Fate::Invoked, floor: self.seen_revision, ..Write::default() };
     }
 
+    /// Keeps nothing of a write but this fate.
+    pub(crate) fn reset_write(&mut self, write: usize, fate: Fate) {
+        self.writes[write] = Write { fate, ..Write::default() };
+    }
+
     pub(crate) fn invoke_read(&mut self, read: usize) {
         let must = self.seen_writes;
         let floor = self.seen_revision;

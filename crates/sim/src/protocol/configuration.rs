@@ -4,6 +4,7 @@ use super::checker;
 use super::core::{Budget, Config, Core};
 use super::expiry::{self, Expiry};
 use super::lease::{self, Leases, Put};
+use super::lending::{self, Lending};
 use super::report::Report;
 use super::rule::{Rule, Rules};
 use super::script::{Script, WriteOp};
@@ -42,6 +43,7 @@ enum Setup {
     Split(split::Config),
     Leases(lease::Config),
     Expiry(expiry::Config),
+    Lending(lending::Config),
 }
 
 impl Configuration {
@@ -53,6 +55,9 @@ impl Configuration {
             Setup::System(config) => checker::search(&System { config: config.clone(), rules }, states_limit),
             Setup::Leases(config) => checker::search(&Leases { config: config.clone(), rules }, states_limit),
             Setup::Expiry(config) => checker::search(&Expiry { config: config.clone(), rules }, states_limit),
+            Setup::Lending(config) => {
+                checker::search(&Lending { config: config.clone(), rules }, states_limit)
+            }
             Setup::Split(config) => checker::search(&Split { config: config.clone(), rules }, states_limit),
         }
     }
@@ -74,6 +79,7 @@ pub fn all() -> Vec<Configuration> {
     list.extend(system());
     list.extend(split());
     list.extend(leases());
+    list.extend(lending());
     list.sort_by_key(|configuration| configuration.size);
     list
 }
@@ -187,5 +193,54 @@ fn leases() -> Vec<Configuration> {
         of("lease-split-moves", "a split, moves, another leader", Medium, attach_both, (1, 2, 1, 1)),
         of("lease-detach-split", "and a split", Medium, [(0, true), (1, false)], (2, 1, 1, 1)),
         expiry("expiry-long", 3, 9, Medium),
+    ]
+}
+
+fn lending() -> Vec<Configuration> {
+    let of =
+        |name, about, size, config: &lending::Config, [loans, seizures, leader_changes, fillers]: [u8; 4]| {
+            let budget = lending::Budget { loans, seizures, leader_changes, fillers };
+            Configuration {
+                name,
+                about,
+                size,
+                setup: Setup::Lending(lending::Config { budget, ..config.clone() }),
+            }
+        };
+    let clients = |writes: &[WriteOp], reads: &[&[u8]]| {
+        let reads = reads.iter().map(|keys| Set::of(keys)).collect();
+        lending::Config { script: Script { writes: writes.to_vec(), reads }, ..lending::Config::default() }
+    };
+    let looking = |config| lending::Config { looks: Set::of(&[0]), ..config };
+    let leased = |writes, config| lending::Config { attaches: Set::of(writes), ..config };
+    let split = |config| lending::Config { is_split_later: true, ..config };
+    let both: &[u8] = &[0, 1];
+    let read = clients(&[P1, P2], &[both]);
+    let look = looking(clients(&[P1, P2], &[&[0]]));
+    let spanning = clients(&[BOTH, P2], &[both]);
+    let lease = leased(&[0], clients(&[P1, P1], &[]));
+    let keys = leased(&[0, 1], clients(&[P1, P2], &[]));
+    let compare = clients(&[COMPARES_P2, P2, P1], &[both]);
+    let of_split = split(clients(&[P1, P2, P2], &[]));
+    let all = split(leased(&[0], clients(&[P2, BOTH], &[both])));
+    vec![
+        of("lending", "a loan that is taken back, a late batch", Small, &read, [1, 1, 0, 1]),
+        of("lending-leader", "a loan, another leader", Small, &read, [1, 1, 1, 0]),
+        of("lending-look", "and a transaction that changes nothing", Small, &look, [1, 1, 1, 0]),
+        of("lending-spanning", "and one over two partitions", Small, &spanning, [1, 1, 1, 1]),
+        of("lending-lease", "and a lease", Small, &lease, [1, 1, 1, 0]),
+        of("lending-split", "and a split", Medium, &of_split, [1, 1, 1, 0]),
+        of("lending-compare", "and three writes, of which one compares", Medium, &compare, [1, 1, 1, 0]),
+        of("lending-twice", "two loans, another leader", Medium, &read, [2, 1, 1, 0]),
+        of("lending-lease-twice", "two loans, a lease with keys in both", Medium, &keys, [2, 2, 0, 1]),
+        of(
+            "lending-leaders",
+            "a loan, a split, a third leader",
+            Medium,
+            &split(clients(&[P1, P2], &[])),
+            [1, 1, 2, 0],
+        ),
+        of("lending-all", "a loan, another leader, a split, a lease", Medium, &all, [1, 1, 1, 0]),
+        of("lending-all-late", "and a late batch", Large, &all, [1, 1, 1, 1]),
     ]
 }

@@ -4,7 +4,8 @@
 //! of the protocol are searched whole, and in every state every promise is looked at ([`Promise`]). A rule counts as
 //! understood when a promise breaks without it ([`Rule`]): the search takes it out, and tells the shortest way.
 //!
-//! There are five models, as one of everything would have too many states:
+//! Five models have the protocol as it was designed, each a part of it, as one of everything would have too many states.
+//! The sixth has what is built, with all parts in one state:
 //!
 //! | model | covers | takes as given |
 //! |---|---|---|
@@ -13,6 +14,7 @@
 //! | `split` | a parent, its two children, the map, a watch that resumes | owners that stay |
 //! | `lease` | grant, attach, revoke, the walk, moves and splits meanwhile | fenced logs |
 //! | `expiry` | keep-alives and time over a change of the leader | a sound leader's lease |
+//! | `lending` | leaders that lend, recall and take back; asks and tells, the published revision, reads, transactions over partitions, a split, a lease | a sound leader's lease, replicas that show what was published |
 //!
 //! A pause needs no step of its own: nobody ever has to take the next step, so every order of everybody's steps is
 //! searched, also those in which somebody sleeps through everything. "Can be answered" is said of every state and means
@@ -33,6 +35,7 @@ mod configuration;
 mod core;
 mod expiry;
 mod lease;
+mod lending;
 mod report;
 mod rule;
 mod script;

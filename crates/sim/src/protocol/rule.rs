@@ -174,6 +174,66 @@ rules! {
     LeadIsCheckedAfterRenewing "lead-is-checked-after-renewing" "R13"
         "A keep-alive is acknowledged only by who leads after the lease was renewed.",
         "expiry" => KeptLeasesLive;
+    OwnerAnswersWhenTheLeaderKnows "owner-answers-when-the-leader-knows" "inv. 4"
+        "An owner answers a write only when the leader knows of it.",
+        "lending" => ReadsAreFresh;
+    OwnerCatchesUp "owner-catches-up" "R25"
+        "An owner takes a log up only when its replica shows all that the log has.",
+        "lending-look" => ReadsAreFresh;
+    AskChecksTheLease "ask-checks-the-lease" "inv. 11"
+        "The leader looks at its lease when an owner's ask has come.",
+        "lending-look" => ReadsAreFresh;
+    OwnerThatLooksSeesNothingLater "owner-that-looks-sees-nothing-later" "R1"
+        "An owner answers what changed nothing only if it has seen no change of others above what it was granted.",
+        "lending-look" => ReadsAreExact;
+    LeaderThatLooksChecksItsLease "leader-that-looks-checks-its-lease" "R1"
+        "The leader looks at its lease before it answers a transaction that changed nothing.",
+        "lending-look" => ReadsAreFresh;
+    ReadChecksTheLease "read-checks-the-lease" "inv. 11"
+        "The leader looks at its lease before it names the revision of a read.",
+        "lending-leader" => ReadsAreFresh;
+    ReadWaitsForTheNewest "read-waits-for-the-newest" "inv. 4"
+        "A read waits until the newest revision that anybody was told is published.",
+        "lending" => ReadsAreFresh;
+    PublishedInOrder "published-in-order" "inv. 5"
+        "A revision is published only when every number below it is settled.",
+        "lending" => WatchesMissNothing;
+    TakingBackIsFenced "taking-back-is-fenced" "inv. 2"
+        "The leader inserts a takeover before it settles what an owner had on its way.",
+        "lending" => RevisionsIncrease;
+    TakenBackIsRead "taken-back-is-read" "R21"
+        "What an owner has not told is read from the log that was taken back.",
+        "lending" => RevisionsIncrease;
+    TakenBackEndsAtTheTakeover "taken-back-ends-at-the-takeover" "R18"
+        "A log that was taken back is read no further than the leader's own takeover.",
+        "lending-leader" => WatchesMissNothing;
+    DeposedLeaderTakesNothingBack "deposed-leader-takes-nothing-back" "R2"
+        "A leader does not take back a log that has the epoch of a later one.",
+        "lending-leader" => ResolvedStaysResolved;
+    NewLeaderTakesAllLogsOver "new-leader-takes-all-logs-over" "inv. 12"
+        "A new leader takes all logs over before it serves or revokes.",
+        "lending-lease" => NoKeyOutlivesItsLease;
+    SpanningRecallsFirst "spanning-recalls-first" "R16"
+        "A transaction over several partitions is evaluated when the leader has them all back.",
+        "lending-spanning" => TransactionsAreSerial;
+    SplitIsFenced "split-is-fenced" "R16"
+        "The batch of a split inserts the next slot of the log that is split.",
+        "lending-split" => RevisionsIncrease;
+    NewLeaderLooksForSplits "new-leader-looks-for-splits" "R16"
+        "A new leader looks at the map again when it has taken over all that it knew.",
+        "lending-split" => ResolvedStaysResolved;
+    AssignmentTellsTheMap "assignment-tells-the-map" "R16"
+        "An owner knows the map that the leader had when it lent the partition.",
+        "lending-split" => TransactionsAreSerial;
+    LivenessFollowsTheNumbers "liveness-follows-the-numbers" "R13"
+        "A batch is told which leases are live after it has got its revisions.",
+        "lending-lease" => NoKeyOutlivesItsLease;
+    LeaseWaitsForEarlierBatches "lease-waits-for-earlier-batches" "R13"
+        "A lease ends only when the batches are settled that had revisions before it was revoked.",
+        "lending-lease" => NoKeyOutlivesItsLease;
+    LeaseRecordIsFenced "lease-record-is-fenced" "R13"
+        "What becomes of a lease is a slot of the system partition, which a deposed leader finds taken.",
+        "lending-lease" => GrantedLeasesAreThere;
 }
 
 impl Rule {
