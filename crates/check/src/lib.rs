@@ -115,7 +115,7 @@ pub async fn check(
     checking.system_state().await?;
     checking.system_log(&positions).await?;
     let log = checking.user_logs(&positions).await?;
-    let objects = checking.objects(&log, ObjectsPart::all()).await?;
+    let objects = checking.objects(&log, ObjectsPart::all(log.compacted)).await?;
     if objects.sum != log.sum {
         checking.locate(&log).await?;
     }

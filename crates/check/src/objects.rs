@@ -37,6 +37,8 @@ pub(crate) struct ObjectsPart {
     pub(crate) start: Option<ObjectPlace>,
     /// It ends with the page with which so many bytes were read.
     pub(crate) bytes_max: u64,
+    /// The compacted revision.
+    pub(crate) compacted: Option<Revision>,
 }
 
 /// Where objects are read on.
@@ -47,8 +49,8 @@ pub(crate) struct ObjectPlace {
 }
 
 impl ObjectsPart {
-    pub(crate) fn all() -> ObjectsPart {
-        ObjectsPart { start: None, bytes_max: u64::MAX }
+    pub(crate) fn all(compacted: Option<Revision>) -> ObjectsPart {
+        ObjectsPart { start: None, bytes_max: u64::MAX, compacted }
     }
 }
 
@@ -89,7 +91,7 @@ impl Checking<'_> {
             if let Some(done) = last.take_if(|last| last.key != version.key) {
                 self.newest(&mut index, &done).await?;
             }
-            self.succeeds(&version, last.as_ref(), log);
+            self.succeeds(&version, last.as_ref(), (log, part.compacted));
             if version.revision >= crate::floor(log)
                 && let Some(kind) = &version.kind
             {
@@ -168,7 +170,12 @@ impl Checking<'_> {
     }
 
     /// Whether a version can be the next one of its key, and whether a compaction has left what it should not.
-    fn succeeds(&mut self, version: &Version, last: Option<&Version>, log: &UserLogs) {
+    fn succeeds(
+        &mut self,
+        version: &Version,
+        last: Option<&Version>,
+        (log, compacted): (&UserLogs, Option<Revision>),
+    ) {
         let Version { key, revision, .. } = version;
         let tell =
             |problem, text: &str| Finding::new(problem, text).of(key, *revision).record(&version.record);
@@ -191,6 +198,8 @@ impl Checking<'_> {
         }
         let (Some(kind), Some(before)) = (version.kind, last.and_then(|last| last.kind)) else { return };
         let wrong = match (before, kind) {
+            // A defragmentation gives back what was replaced, and leaves tombstones to reclaiming.
+            (ChangeKind::Delete, _) if Some(*revision) <= compacted => None,
             (ChangeKind::Delete, ChangeKind::Delete) => {
                 Some("a key was deleted that did not exist: what created it is missing")
             }

@@ -67,12 +67,8 @@ impl Pages {
             Err(ReadError::Corrupt(_)) => {
                 scan.values = false;
                 let page = checking.snapshot.scan(&scan).await?;
-                for (key, _) in page.records {
-                    let value = checking.get(&key, self.phase).await?;
-                    self.ready.push_back((key, value));
-                }
                 self.rest = page.next;
-                return Ok(());
+                return self.fill_one_by_one(page.records, scan.span.end, checking).await;
             }
             page => page?,
         };
@@ -81,6 +77,28 @@ impl Pages {
         checking.observer.read(self.phase, page.records.len() as u64, bytes);
         self.ready = page.records.into_iter().map(|(key, value)| (key, Some(value))).collect();
         self.rest = page.next;
+        Ok(())
+    }
+
+    /// Reads the values of these keys until they are a page's worth; the others are of the rest then, which reaches to `end`.
+    async fn fill_one_by_one(
+        &mut self,
+        keys: Vec<(Bytes, Bytes)>,
+        end: Option<Bytes>,
+        checking: &mut Checking<'_>,
+    ) -> Result<(), ReadError> {
+        let mut bytes = 0;
+        for (key, _) in keys {
+            if bytes >= checking.bytes_per_page.max(1) {
+                self.rest = Some(KeySpan { start: key, end });
+                break;
+            }
+            let value = checking.get(&key, self.phase).await?;
+            bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+            self.ready.push_back((key, value));
+        }
+        checking.read_bytes += bytes as u64;
+        checking.observer.read(self.phase, self.ready.len() as u64, bytes as u64);
         Ok(())
     }
 }

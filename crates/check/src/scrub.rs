@@ -7,6 +7,7 @@ use bytes::Bytes;
 use engine::{Direction, KeySpan, ReadError, Snapshot};
 use layout::KeySpace;
 use layout::log::{PartitionId, Slot};
+use model::{Key, KeyRange, Revision};
 
 use crate::finding::{Finding, Observer, Phase};
 use crate::log::{Last, UserLogs};
@@ -30,7 +31,15 @@ enum Part {
     /// The log of a partition of user keys.
     Log(LogPlace),
     /// Objects and index, from here on.
-    Objects(Option<ObjectPlace>),
+    Objects(ObjectsPlace),
+}
+
+#[derive(Clone, Debug, Default)]
+struct ObjectsPlace {
+    /// None before the first one.
+    start: Option<ObjectPlace>,
+    /// Of a key with more versions than a part takes, the newest record when that showed: it may be written faster than it is read.
+    through: Option<Bytes>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -74,11 +83,7 @@ impl Scrub {
         let next = match self.next.clone() {
             Part::System => checking.system().await?,
             Part::Log(place) => checking.log_part(place, bytes_max).await?,
-            Part::Objects(start) => {
-                let part = ObjectsPart { start, bytes_max };
-                let objects = checking.objects(&UserLogs::default(), part).await?;
-                objects.next.map(|next| Part::Objects(Some(next)))
-            }
+            Part::Objects(place) => checking.objects_part(place, bytes_max).await?,
         };
         let ends_pass = next.is_none();
         self.next = next.unwrap_or_default();
@@ -125,6 +130,45 @@ impl Checking<'_> {
         Ok(Some(behind(partition, &positions)))
     }
 
+    async fn objects_part(
+        &mut self,
+        place: ObjectsPlace,
+        bytes_max: u64,
+    ) -> Result<Option<Part>, CheckFailure> {
+        let ObjectsPlace { mut start, through } = place;
+        if let (Some(start), Some(through)) = (&mut start, &through)
+            && start.record > *through
+            && let Some(newest) = self.newest_record(&start.key).await?
+        {
+            start.record = newest;
+        }
+        let key = start.as_ref().map(|start| start.key.clone());
+        let compacted = self.compacted().await?;
+        let objects = self.objects(&UserLogs::default(), ObjectsPart { start, bytes_max, compacted }).await?;
+        let Some(next) = objects.next else { return Ok(None) };
+        let through = match through {
+            _ if key.as_ref() != Some(&next.key) => None,
+            None => self.newest_record(&next.key).await?,
+            through => through,
+        };
+        Ok(Some(Part::Objects(ObjectsPlace { start: Some(next), through })))
+    }
+
+    /// None also where its record is damaged, which the first part has told.
+    async fn compacted(&self) -> Result<Option<Revision>, ReadError> {
+        match self.snapshot.get(&self.space.compacted_key()).await {
+            Ok(record) => Ok(record.and_then(|record| self.space.decode_compacted(&record).ok())),
+            Err(ReadError::Corrupt(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn newest_record(&self, key: &Key) -> Result<Option<Bytes>, ReadError> {
+        let span = self.space.object_span(&KeyRange::single(key));
+        let span = KeySpan { start: span.start, end: Some(span.end) };
+        Ok(self.snapshot.first(span, Direction::Backward, false).await?.map(|(record, _)| record))
+    }
+
     async fn newest_slot(&self, partition: PartitionId) -> Result<Option<Slot>, ReadError> {
         let span = self.space.log_span(partition, Slot(0));
         let span = KeySpan { start: span.start, end: Some(span.end) };
@@ -137,7 +181,7 @@ impl Checking<'_> {
 /// What comes behind the log of a partition.
 fn behind(partition: PartitionId, positions: &Positions) -> Part {
     let next = positions.map.ids().find(|id| *id > partition);
-    next.map_or(Part::Objects(None), |next| Part::Log(LogPlace::of(next)))
+    next.map_or(Part::Objects(ObjectsPlace::default()), |next| Part::Log(LogPlace::of(next)))
 }
 
 /// Nobody is told.

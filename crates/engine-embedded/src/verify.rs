@@ -20,10 +20,13 @@ struct Written {
 
 /// Reads about `bytes_max` bytes from `at` on, of one segment.
 pub(crate) fn verify(shared: &Shared, at: FilePlace, bytes_max: usize) -> Result<Verified, ReadError> {
-    let Some(segment) = next_segment(shared, at.file)? else { return Ok(Verified::default()) };
+    let last_file = at.last_file.or_else(|| shared.state.read().segments.keys().next_back().copied());
+    let segment = next_segment(shared, at.file)?.filter(|segment| Some(segment.id) <= last_file);
+    let Some(segment) = segment else { return Ok(Verified::default()) };
+    let start_of = |file| FilePlace { file, last_file, ..FilePlace::default() };
     // The one that was being read may be gone: the next is read from its beginning.
-    let at = if segment.id == at.file { at } else { FilePlace { file: segment.id, ..FilePlace::default() } };
-    let next_file = segment.id.checked_add(1).map(|file| FilePlace { file, ..FilePlace::default() });
+    let at = if segment.id == at.file { FilePlace { last_file, ..at } } else { start_of(segment.id) };
+    let next_file = segment.id.checked_add(1).map(start_of);
     let path = || shared.fs.path(&segment_name(segment.id));
     let damaged = |offset: u64, reason: &str| Verified {
         bytes: offset - at.offset.min(offset),
@@ -66,7 +69,7 @@ fn walk(segment: &Written, at: FilePlace, bytes_max: u64) -> Result<(Option<File
     let mut walker = Walker::within(segment.file.as_ref(), header, from, segment.end);
     while walker.next()?.is_some() {
         if walker.at - at.offset >= bytes_max {
-            let reached = FilePlace { file: segment.id, offset: walker.at, number: walker.seq };
+            let reached = FilePlace { offset: walker.at, number: walker.seq, ..at };
             return Ok((Some(reached), walker.at - at.offset));
         }
     }

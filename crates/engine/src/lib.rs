@@ -174,6 +174,8 @@ pub struct FilePlace {
     pub offset: u64,
     /// The number of what stands there.
     pub number: u64,
+    /// The newest file when the reading began, once it has: files may come faster than they are read.
+    pub last_file: Option<u32>,
 }
 
 /// What came of reading a part of an engine's files.

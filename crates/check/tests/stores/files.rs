@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use check::Problem;
+use check::{Problem, Scrub};
 use engine::{Batch, Engine, MemoryEngine};
 use engine_embedded::{Config, EmbeddedEngine, ReadOnlyEngine};
 use model::{LeaseId, Revision};
 
-use crate::common::{Machine, check_in, space};
+use crate::common::{Machine, Told, check_in, space};
 
 #[tokio::test]
 async fn a_record_that_cannot_be_read_hides_no_other() {
@@ -55,4 +55,14 @@ async fn a_record_that_cannot_be_read_hides_no_other() {
         let key = space().object_key(format!("k{number:02}").as_bytes(), Revision::new(number + 2));
         assert_eq!(finding.record, Some(key));
     }
+    let (mut scrub, mut told, mut objects) = (Scrub::default(), Told::default(), Vec::new());
+    loop {
+        let part = scrub.part(snapshot.as_ref(), &space(), &mut told, 1000).await.unwrap();
+        objects.push(part.report.objects);
+        if part.ends_pass {
+            break;
+        }
+    }
+    assert_eq!((told.0, objects.iter().sum()), (findings, 40u64));
+    assert!(objects.iter().all(|count| *count <= 6), "nor does it make a part larger: {objects:?}");
 }

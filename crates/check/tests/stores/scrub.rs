@@ -54,6 +54,41 @@ async fn a_sound_store_that_changes_between_all_parts_is_never_said_to_be_damage
 }
 
 #[tokio::test]
+async fn a_pass_gets_past_a_key_that_is_written_faster_than_it_is_read() {
+    let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
+    machine.put("later", "", LeaseId::NONE).await;
+    let (mut scrub, mut told) = (Scrub::default(), Told::default());
+    for parts in 0.. {
+        assert!(parts < 200);
+        for _ in 0..3 {
+            machine.put("hot", "", LeaseId::NONE).await;
+        }
+        if part(&mut scrub, machine.engine.as_ref(), TINY_BYTES, &mut told).await.ends_pass {
+            break;
+        }
+    }
+    assert_eq!(told.0, []);
+    machine.stop().await;
+}
+
+#[tokio::test]
+async fn what_a_defragmentation_leaves_of_a_key_that_was_made_twice_is_no_damage() {
+    let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
+    // In one batch, which is not reclaimed before a later one is compacted.
+    let put = || machine.put("pod", "", LeaseId::NONE);
+    tokio::join!(biased; put(), machine.delete("pod"), put(), put(), machine.delete("pod"));
+    machine.compact(Revision::new(6)).await;
+    machine.store.keys.free_replaced().await.unwrap();
+    let (found, parts) = pass(machine.engine.as_ref(), 1 << 20).await;
+    assert_eq!(parts.iter().map(|part| part.report.objects).sum::<u64>(), 2, "the tombstones");
+    assert_eq!(found, [""; 0]);
+    let mut told = Told::default();
+    check::check(machine.engine.snapshot().await.unwrap().as_ref(), &space(), &mut told).await.unwrap();
+    assert_eq!(told.0, []);
+    machine.stop().await;
+}
+
+#[tokio::test]
 async fn parts_of_any_size_read_every_record_once() {
     let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
     for number in 0..300 {

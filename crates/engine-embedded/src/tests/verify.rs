@@ -93,6 +93,20 @@ async fn files_that_are_written_rewritten_and_removed_meanwhile_are_no_damage() 
 }
 
 #[tokio::test]
+async fn a_pass_ends_though_more_is_written_than_read() {
+    let engine = open(&SimFs::default()).unwrap();
+    let mut next = Some(FilePlace::default());
+    for step in 0.. {
+        let Some(at) = next else { break };
+        assert!(step < 100, "it is at {at:?}");
+        for part in 0..3 {
+            engine.commit(put(&format!("key {step} {part}"), vec![7; STEP_BYTES])).await.unwrap();
+        }
+        next = engine.verify(at, STEP_BYTES).await.unwrap().next;
+    }
+}
+
+#[tokio::test]
 async fn what_the_disk_cannot_read_is_named_and_does_not_hold_up_the_search() {
     let fs = SimFs::default();
     let engine = open(&fs).unwrap();
