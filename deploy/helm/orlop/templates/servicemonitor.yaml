@@ -15,4 +15,9 @@ spec:
     - port: metrics
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      # The alerts take a job for one store, and releases in several namespaces may have one name.
+      relabelings:
+        - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_service_name]
+          separator: /
+          targetLabel: job
 {{- end }}
