@@ -3,7 +3,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, ServerConfig, WebPkiClientVerifier};
+use rustls::server::{ClientCertVerifierBuilder, NoServerSessionStorage, ServerConfig, WebPkiClientVerifier};
 use rustls::{Error, RootCertStore, SupportedProtocolVersion};
 
 use super::files::{Material, TlsError, load};
@@ -21,7 +21,7 @@ pub(super) fn server_config(settings: &TlsSettings) -> Result<ServerConfig, TlsE
         ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(settings))?;
     let builder = match roots {
         None => builder.with_no_client_auth(),
-        Some(roots) => builder.with_client_cert_verifier(client_verifier(settings, roots, crls, provider)?),
+        Some(roots) => builder.with_client_cert_verifier(client_verifier(settings, roots, &crls, provider)?),
     };
     let mut config = builder.with_single_cert(chain, key).map_err(|error| match error {
         Error::InconsistentKeys(_) => {
@@ -41,21 +41,27 @@ pub(super) fn server_config(settings: &TlsSettings) -> Result<ServerConfig, TlsE
 fn client_verifier(
     settings: &TlsSettings,
     roots: RootCertStore,
-    crls: Vec<CertificateRevocationListDer<'static>>,
+    crls: &[CertificateRevocationListDer<'static>],
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let roots = Arc::new(roots);
-    let verifier = |list: Option<CertificateRevocationListDer<'static>>| {
-        let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        // An authority without a list has taken nothing back.
-        builder.with_crls(list).allow_unknown_revocation_status().build().map_err(|error| {
+    let builder = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+    // An authority without a list has taken nothing back.
+    let with = |lists: &[_]| builder().with_crls(lists.to_vec()).allow_unknown_revocation_status();
+    // Of several lists webpki looks at the first one with the authority's name alone, which may be an older one, or that of
+    // another authority of the name: so each by itself. And for the client's own certificate alone, as such another one may stand
+    // above it in the chain. All together close every way of a chain that is signed by several.
+    let each = crls.chunks(1).flat_map(|list| [with(list), with(list).only_check_end_entity_revocation()]);
+    let with_lists = each.chain((crls.len() > 1).then(|| with(crls)));
+    let built = |builder: ClientCertVerifierBuilder| {
+        builder.build().map_err(|error| {
             // The roots were looked at when they were read, so that only a list can be wrong.
             let file = settings.crl_file.as_ref().or(settings.trusted_ca_file.as_ref());
             TlsError::content(file.unwrap_or(&settings.cert_file), error.to_string())
         })
     };
-    let of_lists = crls.into_iter().map(|list| verifier(Some(list))).collect::<Result<_, _>>()?;
-    Ok(Arc::new(NamedClients::new(verifier(None)?, of_lists, &settings.allowed_clients)?))
+    let (good, with_lists) = (built(builder())?, with_lists.map(built).collect::<Result<_, _>>()?);
+    Ok(Arc::new(NamedClients::new(good, with_lists, &settings.allowed_clients)?))
 }
 
 fn provider(settings: &TlsSettings) -> CryptoProvider {

@@ -11,7 +11,7 @@ use crate::files;
 
 /// The largest file that is read: a revocation list with hundreds of thousands of entries.
 const TLS_FILE_BYTES_MAX: u64 = 16 << 20;
-/// Each list costs each handshake one more check of the client's certificate.
+/// Each list costs each handshake two more checks of the client's certificate.
 const REVOCATION_LISTS_MAX: usize = 64;
 
 /// Why files cannot be used for TLS.

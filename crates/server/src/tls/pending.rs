@@ -12,6 +12,8 @@ use crate::clients::whose;
 /// Handshakes under way at a time. An honest one takes some round trips, so that this is far more than honest clients
 /// need; each can hold some 64 KiB.
 const HANDSHAKES_MAX: usize = 1024;
+/// Addresses with no more than these count alike: else many with one silent handshake each would push out an honest client that makes two.
+const FEW_HANDSHAKES: usize = 64;
 
 /// The handshakes under way. When there are too many, the oldest of the address that has most is given up: a client
 /// that says nothing loses its place, one that talks has long been through, and one that floods takes only its own.
@@ -39,10 +41,9 @@ impl Queue {
     }
 
     fn give_up_one(&mut self) {
-        let oldest = self
-            .waiting
-            .iter()
-            .filter_map(|(address, of)| Some((Reverse(of.len()), *of.keys().next()?, *address)));
+        let oldest = self.waiting.iter().filter_map(|(address, of)| {
+            Some((Reverse(of.len().max(FEW_HANDSHAKES)), *of.keys().next()?, *address))
+        });
         let Some((_, number, address)) = oldest.min() else { return };
         if let Some(lost) = self.remove(address, number) {
             lost.begin();
@@ -111,6 +112,17 @@ mod tests {
         drop((honest, flood));
         let queue = pending.0.lock();
         assert_eq!((queue.count, queue.waiting.len()), (0, 0));
+    }
+
+    #[test]
+    fn nor_do_many_addresses_with_one_each_from_a_client_with_some() {
+        let pending = Pending::default();
+        let stranger = |number: usize| {
+            pending.enter(std::net::Ipv4Addr::from_bits(u32::try_from(number).unwrap()).into())
+        };
+        let _silent: Vec<_> = (0..HANDSHAKES_MAX).map(stranger).collect();
+        let honest: Vec<_> = (0..FEW_HANDSHAKES).map(|_| pending.enter(address(2))).collect();
+        assert!(honest.iter().all(|place| !place.lost.has_begun()));
     }
 
     #[tokio::test]

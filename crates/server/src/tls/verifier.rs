@@ -18,9 +18,8 @@ use super::settings::AllowedClients;
 pub(super) struct NamedClients {
     /// Says whether a certificate is good.
     good: Arc<dyn ClientCertVerifier>,
-    /// The same with one revocation list each. Of several, webpki looks at the first one with the authority's name alone: that may be
-    /// an older one, or that of another authority of the name.
-    of_lists: Vec<Arc<dyn ClientCertVerifier>>,
+    /// The same with revocation lists: none of them may object.
+    with_lists: Vec<Arc<dyn ClientCertVerifier>>,
     allowed: Allowed,
 }
 
@@ -35,7 +34,7 @@ impl NamedClients {
     /// Fails on a host name that is none.
     pub(super) fn new(
         good: Arc<dyn ClientCertVerifier>,
-        of_lists: Vec<Arc<dyn ClientCertVerifier>>,
+        with_lists: Vec<Arc<dyn ClientCertVerifier>>,
         allowed: &AllowedClients,
     ) -> Result<NamedClients, Error> {
         let allowed = match allowed {
@@ -49,7 +48,7 @@ impl NamedClients {
                     .map_err(|error| Error::General(format!("a host name of allowed clients: {error}")))?,
             ),
         };
-        Ok(NamedClients { good, of_lists, allowed })
+        Ok(NamedClients { good, with_lists, allowed })
     }
 
     fn is_allowed(&self, certificate: &CertificateDer<'_>) -> Result<bool, Error> {
@@ -90,8 +89,8 @@ impl ClientCertVerifier for NamedClients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.good.verify_client_cert(end_entity, intermediates, now)?;
-        for of_list in &self.of_lists {
-            match of_list.verify_client_cert(end_entity, intermediates, now) {
+        for with_list in &self.with_lists {
+            match with_list.verify_client_cert(end_entity, intermediates, now) {
                 Err(error) if !is_anothers_list(&error) => return Err(error),
                 Ok(_) | Err(_) => {}
             }

@@ -211,6 +211,24 @@ async fn every_list_counts_for_the_authority_that_signed_it_and_for_no_other_of_
 }
 
 #[tokio::test]
+async fn the_list_of_a_new_key_counts_that_the_old_one_of_its_name_has_signed() {
+    let files = Files::new();
+    let next = files.authority.below("the authority");
+    let [good, bad] = ["good", "bad"].map(|name| {
+        let mut shown = next.client(name);
+        shown.cert_pem += &next.pem();
+        shown
+    });
+    fs::write(files.path("crl.pem"), next.revocation_list(&[&bad]).pem().unwrap()).unwrap();
+    let acceptor = acceptor(TlsSettings { crl_file: Some(files.path("crl.pem")), ..files.mutual() }).await;
+    assert_eq!(
+        meet(&acceptor, &Client::of(&files.authority).showing(good)).await,
+        Ok(Some("good".to_owned()))
+    );
+    refused(meet(&acceptor, &Client::of(&files.authority).showing(bad)).await, "Revoked");
+}
+
+#[tokio::test]
 async fn only_the_allowed_common_names_come_in() {
     let files = Files::new();
     let allowed_clients = AllowedClients::CommonNames(vec!["apiserver".into(), "backup".into()]);

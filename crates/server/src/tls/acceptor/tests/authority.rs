@@ -26,7 +26,7 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub(super) fn chain(&self) -> Vec<CertificateDer<'static>> {
-        vec![CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).unwrap()]
+        CertificateDer::pem_slice_iter(self.cert_pem.as_bytes()).map(Result::unwrap).collect()
     }
 
     pub(super) fn key(&self) -> PrivateKeyDer<'static> {
@@ -36,11 +36,14 @@ impl Credentials {
 
 impl Authority {
     pub(super) fn new(name: &str) -> Authority {
-        let mut params = named(&[name], &[]);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let issuer = CertifiedIssuer::self_signed(authority(name), KeyPair::generate().unwrap()).unwrap();
         Authority { issuer, serial: AtomicU64::new(1) }
+    }
+
+    /// An intermediate one.
+    pub(super) fn below(&self, name: &str) -> Authority {
+        let issuer = CertifiedIssuer::signed_by(authority(name), KeyPair::generate().unwrap(), &self.issuer);
+        Authority { issuer: issuer.unwrap(), serial: AtomicU64::new(1) }
     }
 
     pub(super) fn pem(&self) -> String {
@@ -108,6 +111,13 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         Credentials { cert_pem: certificate.pem(), key_pem: key.serialize_pem(), serial }
     }
+}
+
+fn authority(name: &str) -> CertificateParams {
+    let mut params = named(&[name], &[]);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
 }
 
 fn client(names: &[&str], hosts: &[&str]) -> CertificateParams {
