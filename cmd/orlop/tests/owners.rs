@@ -209,6 +209,10 @@ async fn calls_go_to_their_owners_many_in_a_message_and_share_commits() {
         let committed = "orlop_engine_commits_total{outcome=\"committed\"}";
         members.iter().map(|member| member.metric(committed).unwrap()).collect::<Vec<_>>()
     };
+    if !Cluster::is_real() {
+        // As long as a disk and a network take: a client on a busy machine is no faster than a commit in memory.
+        cluster.admin("/inject?method=KvCommit&kind=delay&ms=100&count=1000000");
+    }
     let commits_before = commits();
     let writes = (0..AT_ONCE).map(|number| put(&channel, KEYS[number % KEYS.len()], "1"));
     futures_util::future::join_all(writes).await.into_iter().collect::<Result<Vec<_>, _>>().unwrap();

@@ -1,7 +1,8 @@
 //! Who the clients are and what each of them takes up, so that none takes what the others need.
 //!
 //! A client is an address: whoever comes from the same one shares its limits. What is over a limit is refused at once,
-//! so that refusing costs next to nothing. Only reads of many keys wait, within the bound on calls.
+//! so that refusing costs next to nothing. Only reads of many keys wait, within the bound on calls; and some refusals for the end
+//! of what they refuse.
 
 mod call;
 mod observers;
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use thiserror::Error;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::config::ClientLimits;
 use crate::tls::ClientName;
@@ -33,6 +34,8 @@ const WATCHERS_MAX: usize = 100_000;
 const UNLIMITED_READS_MAX: usize = 32;
 /// And pages of lists: far more than a kube-apiserver asks for at a time.
 const PAGE_READS_MAX: usize = 256;
+/// Refused calls of one client whose messages are still being read, to be thrown away. Further ones are answered at once.
+const DISCARDS_MAX: usize = 4096;
 
 /// A connection with no more calls under way than these has one answer at a time, as a rule: of kube-apiserver's, most
 /// have a watch and a call beside it.
@@ -74,6 +77,8 @@ pub(crate) struct Client {
     unlimited_reads: Semaphore,
     /// Turns for pages of lists.
     page_reads: Semaphore,
+    /// Places for refused calls that are read to their end.
+    discards: Arc<Semaphore>,
 }
 
 /// Why a connection is refused.
@@ -139,6 +144,7 @@ impl Clients {
                 refused: AtomicUsize::new(0),
                 unlimited_reads: Semaphore::new(UNLIMITED_READS_MAX),
                 page_reads: Semaphore::new(PAGE_READS_MAX),
+                discards: Arc::new(Semaphore::new(DISCARDS_MAX)),
             }),
             connections: 0,
             seats: 0,
@@ -190,6 +196,11 @@ impl Caller {
 
     pub(crate) fn client(&self) -> &Arc<Client> {
         &self.seat.client
+    }
+
+    /// A place for a refused call while it is read to its end, which its client may never send.
+    pub(crate) fn begin_discard(&self) -> Option<OwnedSemaphorePermit> {
+        self.client().discards.clone().try_acquire_owned().ok()
     }
 
     /// Whether more calls may have an answer when one has.

@@ -87,7 +87,9 @@ impl Grpc {
             Ok(call) => call,
             Err(status) => {
                 let refusal = refuse(counted, metrics, status);
-                let unread = is_direct(path).then(|| discard(request.into_body(), message_bytes_max));
+                let place = client.filter(|_| is_direct(path)).and_then(|caller| caller.begin_discard());
+                let unread =
+                    place.map(|place| discard(request.into_body(), message_bytes_max).map(|()| place));
                 return OptionFuture::from(unread).map(|_| refusal).boxed().left_future();
             }
         };

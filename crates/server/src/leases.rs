@@ -171,7 +171,7 @@ impl Leases {
 }
 
 impl Shared {
-    /// The time that leases go by. It stands still during an outage of the engine: nobody can keep a lease alive then, and all
+    /// The time that leases go by. It stands still during an outage of the engine: as a rule nobody can keep a lease alive then, and all
     /// that are shorter than it would end together when it is over.
     fn now(&self) -> Duration {
         let now = self.clock.now();

@@ -103,7 +103,8 @@ pub(crate) struct Peers {
     pub(crate) heard: Arc<Heard>,
     pub(crate) metrics: Arc<FleetMetrics>,
     /// Room for the calls that are forwarded, and for their bytes.
-    pub(crate) room: forward::Room,
+    room: forward::Room,
+    pub(crate) backlog: forward::Backlog,
     /// Runs what takes them to others, until no call is under way any more.
     tasks: (Supervisor, Shutdown),
     pub(crate) departure: Arc<OnceLock<Departure>>,
@@ -210,6 +211,7 @@ impl Peers {
             heard,
             metrics,
             room: forward::Room::new(),
+            backlog: forward::Backlog::default(),
             tasks: (supervisor.clone(), drained),
             departure: Arc::default(),
             engine_unreached: Mutex::default(),

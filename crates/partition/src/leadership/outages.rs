@@ -1,4 +1,4 @@
-//! The times in which a leader could not write, and so acknowledged no keep-alive.
+//! The times in which a leader could not write: no lease could end then, and as a rule none be kept alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,11 @@ impl Outages {
     pub fn total(&self, now: Duration) -> Duration {
         self.0.lock().total(now)
     }
+
+    /// Whether there is one now.
+    pub fn lasts(&self, now: Duration) -> bool {
+        self.0.lock().next.is_some_and(|begin| now > begin)
+    }
 }
 
 impl Sum {
@@ -49,6 +54,7 @@ mod tests {
             outages.recorded(secs(now), secs(2));
         }
         assert_eq!([105, 110].map(|now| outages.total(secs(now))), [secs(0), secs(5)]);
+        assert_eq!([105, 110].map(|now| outages.lasts(secs(now))), [false, true]);
         outages.recorded(secs(115), secs(2));
         assert_eq!([117, 118].map(|now| outages.total(secs(now))), [secs(10), secs(11)]);
     }

@@ -28,6 +28,8 @@ const REQUESTED_MAX: usize = 256;
 /// How long to wait before a failed revocation is tried again: doubled each time, up to the maximum.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+/// While time stands still for leases the next one comes no nearer, however near it is.
+const LOOK_IN_OUTAGE_AFTER: Duration = Duration::from_millis(100);
 
 /// How a revocation went.
 enum End {
@@ -128,7 +130,9 @@ impl Driver {
             self.begin(lease, UnderWay { expired: true, by: None, joined: Vec::new() });
         }
         let next = next.filter(|_| self.pace.room() > 0)?;
-        Some(next.saturating_add(self.shared.outages.total(self.shared.clock.now())))
+        let (outages, now) = (&self.shared.outages, self.shared.clock.now());
+        let next = next.saturating_add(outages.total(now));
+        Some(if outages.lasts(now) { next.max(now + LOOK_IN_OUTAGE_AFTER) } else { next })
     }
 
     fn requested(&mut self, Request { lease, answer }: Request) {

@@ -1,4 +1,4 @@
-use base::{ManualClock, SeededRandom, Supervisor};
+use base::{ManualClock, SeededRandom, Supervisor, TaskKind};
 use engine::MemoryEngine;
 use layout::KeySpace;
 use partition::{LeaderLease, Settings, World};
@@ -22,7 +22,7 @@ async fn a_lease_has_after_an_outage_what_it_had_when_the_leaders_own_ran_out() 
     let store = store.await.unwrap();
     let metrics = Metrics::new(&mut Registry::default());
     let (leases, driver) = Leases::start(&store, clock.clone(), metrics, supervisor.shutdown().clone());
-    tokio::spawn(driver);
+    supervisor.spawn("leases", TaskKind::Essential, driver);
     let lease = LeaseId(1);
     store.system.grant(lease, LeaseTtl::clamped(10, 1).unwrap()).await.unwrap();
     let left_after = async |time: Duration| {

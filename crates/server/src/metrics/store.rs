@@ -184,7 +184,7 @@ impl FleetMetrics {
         self.followers.set(signed(peers.feeds.count()));
         let behind = peers.heard.behind(backend.store.keys.revision());
         self.lag_revisions.set(if leads { 0 } else { behind });
-        let (calls, bytes) = peers.room.taken();
+        let (calls, bytes) = peers.backlog.calls_and_bytes();
         self.forwarding_calls.set(signed(calls));
         self.forwarding_bytes.set(signed(bytes));
     }

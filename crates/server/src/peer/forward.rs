@@ -33,8 +33,8 @@ use crate::inline::own_task;
 use crate::trace;
 use keyed::Keyed;
 use passed::Passed;
+pub(crate) use room::{Backlog, Room, Share};
 pub(super) use room::{FORWARDED_MAX, Taken};
-pub(crate) use room::{Room, Share};
 use tries::Tries;
 use turns::in_turn;
 
@@ -169,6 +169,7 @@ impl Forwarding<'_> {
         let (head, body) = request.into_parts();
         let body = self.buffered(body).await?;
         let late = self.deadline(&head.headers);
+        let _counted = self.peers.backlog.count(body.len());
         let mut tries = Tries::new(&self.peers.standing, &self.peers.owners, self.clock);
         let mut asks_owner = true;
         loop {

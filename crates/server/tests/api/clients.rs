@@ -11,7 +11,7 @@ use tokio_stream::StreamExt;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::harness::{TestServer, all, eventually, put_of, refused};
+use crate::harness::{PATIENCE, TestServer, all, eventually, put_of, refused};
 
 /// In which the server looks at its connections.
 pub const LOOK_INTERVAL: Duration = Duration::from_secs(15);
@@ -151,26 +151,76 @@ async fn calls_beyond_the_limit_are_refused_and_have_not_happened() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn large_calls_that_are_refused_again_and_again_do_not_end_their_connection() {
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+
+/// A frame of HTTP/2: a client's library would stop sending as soon as it hears of a refusal, which takes time on a network.
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// Reads on until so many frames of a kind have come.
+async fn frames(from: &mut TcpStream, kind: u8, mut count: usize) {
+    while count > 0 {
+        let mut head = [0; 9];
+        from.read_exact(&mut head).await.unwrap();
+        let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
+        from.read_exact(&mut payload).await.unwrap();
+        assert_ne!(head[3], GOAWAY, "{}", payload.escape_ascii());
+        count -= usize::from(head[3] == kind);
+    }
+}
+
+/// A connection on which so many large puts have begun, as the streams 1, 3, 5 and so on.
+async fn begin_puts(server: &TestServer, count: usize) -> TcpStream {
+    // POST, http, and then path and content type as they are.
+    let put = b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
+    let mut client = TcpStream::connect(server.address).await.unwrap();
+    let greeting = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])];
+    client.write_all(&greeting.concat()).await.unwrap();
+    frames(&mut client, WINDOW_UPDATE, 1).await;
+    let mut said = Vec::new();
+    for stream in (1..).step_by(2).take(count) {
+        said.extend(frame(HEADERS, 4, stream, put));
+        said.extend(frame(DATA, 0, stream, &[&[0, 0, 0x15, 0, 0][..], &[0; 300]].concat()));
+    }
+    client.write_all(&said).await.unwrap();
+    client
+}
+
+#[tokio::test]
+async fn only_so_many_refusals_wait_for_the_end_of_their_calls() {
+    const WAIT: usize = 4096;
+    let server = TestServer::start_with(limited(|limits| limits.calls_per_client_max = 1)).await;
+    let mut client = begin_puts(&server, 1 + WAIT + 10).await;
+    tokio::time::timeout(PATIENCE, frames(&mut client, HEADERS, 10)).await.unwrap();
+    drop(client);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn large_calls_that_are_refused_while_they_arrive_do_not_end_their_connection() {
+    const CALLS: usize = 200;
     let for_want_of_bytes = limited(|limits| limits.bytes_per_client_max = 1 << 20);
     for config in [for_want_of_bytes, limited(|limits| limits.calls_per_client_max = 1)] {
         let server = TestServer::start_with(config).await;
-        let (requests, stream) = tokio::sync::mpsc::channel(1);
-        let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
-        let mut watch = server.watch().watch(stream).await.unwrap().into_inner();
-        let large = put_of("a", &"v".repeat(1_400_000));
-        for _ in 0..4 {
-            let puts = (0..200).map(|_| server.try_put(large.clone()));
-            let refusals = futures_util::future::join_all(puts).await.into_iter().filter_map(Result::err);
-            let refusals: Vec<_> = refusals.map(|status| status.message().to_owned()).collect();
-            assert!(!refusals.is_empty());
-            assert_eq!(refusals.iter().find(|refusal| *refusal != "etcdserver: too many requests"), None);
+        let mut client = begin_puts(&server, CALLS).await;
+        for piece in 1..=10 {
+            // Meanwhile the server has its turn on this thread.
+            server.get("/livez").await;
+            let data = |stream| frame(DATA, u8::from(piece == 10), stream, &[0; 300]);
+            let of_all: Vec<_> = (1..).step_by(2).take(CALLS).flat_map(data).collect();
+            client.write_all(&of_all).await.unwrap();
         }
-        let create = RequestUnion::CreateRequest(WatchCreateRequest::default());
-        requests.send(WatchRequest { request_union: Some(create) }).await.unwrap();
-        assert!(watch.next().await.unwrap().unwrap().created);
-        drop((requests, watch));
+        tokio::time::timeout(PATIENCE, frames(&mut client, HEADERS, CALLS)).await.unwrap();
+        client.write_all(&frame(PING, 0, 0, &[0; 8])).await.unwrap();
+        frames(&mut client, PING, 1).await;
+        drop(client);
         server.stop().await;
     }
 }

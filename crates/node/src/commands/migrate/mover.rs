@@ -17,7 +17,7 @@ use super::{SourceArguments, stop::Stop};
 use crate::commands::bar::Bar;
 use crate::commands::store::{Founding, RevisionLimit};
 
-/// A source that does not answer is asked so often, once in a second, before this ends; what got on starts the count anew.
+/// A source that does not answer is asked so often, a second apart, before this ends; what got on starts the count anew.
 const TRIES_MAX: usize = 60;
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// So many answers of a watch are carried over together, so that a writer is not faster; and between two pages no more.
@@ -208,7 +208,12 @@ impl<'a> Mover<'a> {
         if self.stop.asked_within(TRY_AGAIN_AFTER).await {
             return Err(MigrateFailure::Stopped);
         }
-        match Source::connect(self.arguments).await {
+        let connected = tokio::select! {
+            biased;
+            () = self.stop.asked() => return Err(MigrateFailure::Stopped),
+            connected = Source::connect(self.arguments) => connected,
+        };
+        match connected {
             Ok(source) => self.source = source,
             // The old connection fails too, and counts.
             Err(failure) if failure.may_pass() => {}

@@ -1,6 +1,7 @@
 //! How much may be on its way to other members, and to each of them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -44,7 +45,8 @@ impl Room {
         Room { calls: Permits::new(calls), bytes: Permits::new(bytes / BYTES_PER_PERMIT) }
     }
 
-    /// How many calls are being forwarded, and about how many bytes they take.
+    /// By how many calls, and about how many bytes.
+    #[cfg(test)]
     pub(crate) fn taken(&self) -> (usize, usize) {
         (self.calls.taken(), self.bytes.taken() * BYTES_PER_PERMIT)
     }
@@ -68,6 +70,36 @@ impl Default for Share {
     }
 }
 
+/// The calls that are being forwarded or wait for that, and their bytes, for people.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    calls: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+/// A call of so many bytes is in the backlog until this is dropped.
+pub(super) struct Counted<'a>(&'a Backlog, usize);
+
+impl Backlog {
+    pub(crate) fn calls_and_bytes(&self) -> (usize, usize) {
+        (self.calls.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn count(&self, bytes: usize) -> Counted<'_> {
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Counted(self, bytes)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        let Counted(backlog, bytes) = self;
+        backlog.calls.fetch_sub(1, Ordering::Relaxed);
+        backlog.bytes.fetch_sub(*bytes, Ordering::Relaxed);
+    }
+}
+
 struct Permits {
     free: Arc<Semaphore>,
     all: usize,
@@ -78,6 +110,7 @@ impl Permits {
         Permits { free: Arc::new(Semaphore::new(all)), all }
     }
 
+    #[cfg(test)]
     fn taken(&self) -> usize {
         self.all.saturating_sub(self.free.available_permits())
     }
