@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod members;
 mod program;
+mod proxy;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ use proto::etcdserverpb::{
 };
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{JoinRequest, Refusal};
+use proxy::Proxy;
 use rustix::process::Signal;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
@@ -677,6 +679,25 @@ async fn a_leader_whose_address_belongs_to_another_cluster_is_named() {
     assert!(log.contains("--advertise-peer-urls") && log.contains(&stranger.peer), "{log}");
     assert_eq!(get(&stranger.connect().await, "k").await.as_deref(), Some("theirs"));
     put(&leader.connect().await, "k", "ours").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_has_met_another_server_at_the_leaders_address_connects_again() {
+    let (cluster, peer) = (Cluster::start(), free_address());
+    let name = Proxy::start(peer.clone()).await;
+    let advertised = format!("--advertise-peer-urls=http://{}", name.address);
+    let leader = Member::start_at(&cluster, ("a", "http"), peer, &[PATIENT, &advertised]);
+    leader.ready().await;
+    let other = Member::start_with(&cluster, "b", &[PATIENT]);
+    other.ready().await;
+    let term = leader.status().await.raft_term;
+    name.point_at(other.peer.clone());
+    let mut misled = Member::start_with(&cluster, "c", &[PATIENT]);
+    misled.program.log_line("another server answers there");
+    name.point_at(leader.peer.clone());
+    misled.ready().await;
+    put(&misled.connect().await, "k", "1").await.unwrap();
+    assert_eq!(misled.status().await.raft_term, term);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! The connection to whoever leads.
 
+mod introduction;
 mod url;
 
 use std::convert::Infallible;
@@ -24,6 +25,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+pub use introduction::introduction;
 pub use url::{PeerUrl, PeerUrlError};
 
 /// How long a connection may take to come about.
@@ -61,6 +63,8 @@ impl Display for Peer {
 /// What a link needs from outside.
 #[derive(Clone)]
 pub struct LinkSettings {
+    /// The store that this process serves.
+    pub cluster_id: u64,
     /// What pauses go by.
     pub clock: Arc<dyn Clock>,
     /// Who runs the connections.
@@ -306,7 +310,7 @@ where
     }
 
     /// A connection to a peer that serves: a socket that nobody serves any more takes requests, too, and nobody could say
-    /// later that they were not looked at. So the peer has to answer something first.
+    /// later that they were not looked at. So the peer has to answer something first, and says with that who it is.
     async fn connect(&self, peer: &Peer) -> Result<(PeerUrl, SendRequest<B>, End), String> {
         let (origin, mut sender, driven) = shake_hands(peer, &self.settings).await?;
         let (ended, end) = watch::channel(());
@@ -317,7 +321,8 @@ where
         });
         let question =
             Request::get(origin.to_string()).body(B::default()).map_err(|error| error.to_string())?;
-        sender.send_request(question).await.map_err(|error| with_advice(reasons(&error)))?;
+        let answer = sender.send_request(question).await.map_err(|error| with_advice(reasons(&error)))?;
+        introduction::check(answer.headers(), self.settings.cluster_id, peer)?;
         Ok((origin, sender, End(end)))
     }
 

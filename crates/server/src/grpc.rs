@@ -123,6 +123,11 @@ impl Grpc {
     {
         let path = request.uri().path();
         let Some(peer) = &self.peer else { return self.unknown(path).into_http() };
+        if let ("/", Some(peers)) = (path, &self.backend.peers) {
+            let mut answer = Response::new(Body::empty());
+            *answer.headers_mut() = fleet::introduction(peers.cluster_id, &peers.own.name);
+            return answer;
+        }
         let is_endless = is_endless(path);
         // Both carry many calls, or what came of them, and end in order by themselves when the server stops.
         let is_of_many = [OWN, CARRY_OUT].contains(&path);

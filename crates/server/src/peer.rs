@@ -127,8 +127,14 @@ impl Peers {
         let shutdown = supervisor.shutdown().clone();
         let keepalive = fleet.leader_lease / 2;
         let secure = fleet.tls.clone().map(|tls| -> Arc<dyn Secure> { Arc::new(tls) });
-        let settings =
-            LinkSettings { clock: clock.clone(), supervisor: supervisor.clone(), keepalive, secure };
+        let cluster_id = store.cluster_id;
+        let settings = LinkSettings {
+            cluster_id,
+            clock: clock.clone(),
+            supervisor: supervisor.clone(),
+            keepalive,
+            secure,
+        };
         let (link, driver) = fleet::link(settings.clone());
         let own = own_member(store, config, &fleet);
         let spreads = fleet.spreads;
@@ -139,7 +145,6 @@ impl Peers {
 
         let given_up = gives_up(&supervisor, (clock.clone(), drained.clone()));
         let standing = Standing::new(leads, (shutdown.clone(), given_up), clock.clone(), link.clone());
-        let cluster_id = store.cluster_id;
         let heard = Arc::<Heard>::default();
         let question = Arc::new(ask::Question {
             heard: heard.clone(),

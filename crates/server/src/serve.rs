@@ -318,7 +318,7 @@ fn answer(
         Serves::Everything if is_grpc(&request) => shared.grpc.call(request).left_future(),
         Serves::Everything => async move { shared.http.answer(&request).await }.boxed().right_future(),
         Serves::Observation => async move { shared.http.observe(&request).await }.boxed().right_future(),
-        // Whatever comes there is answered as gRPC.
+        // Whatever comes there is answered as gRPC, but for the question who is there.
         Serves::Peers => shared.grpc.call_of_peer(request).boxed().right_future(),
     });
     answering.instrument(span)

@@ -14,7 +14,8 @@ pub struct Proxy {
     /// Where it is reached.
     pub address: String,
     network: watch::Sender<Network>,
-    closed: watch::Sender<bool>,
+    /// Where new connections go, if anywhere.
+    target: watch::Sender<Option<String>>,
 }
 
 /// What becomes of bytes.
@@ -32,14 +33,19 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (network, state) = watch::channel(Network::Whole(0));
-        let (closed, is_closed) = watch::channel(false);
-        tokio::task::spawn(accept(listener, target, (state, is_closed)));
-        Proxy { address, network, closed }
+        let (target, targets) = watch::channel(Some(target));
+        tokio::task::spawn(accept(listener, targets, state));
+        Proxy { address, network, target }
     }
 
     /// From now on only those get through who are connected already.
     pub fn close(&self) {
-        self.closed.send_replace(true);
+        self.target.send_replace(None);
+    }
+
+    /// New connections go elsewhere, as when a name resolves to another address.
+    pub fn point_at(&self, target: String) {
+        self.target.send_replace(Some(target));
     }
 
     /// From now on nothing arrives.
@@ -55,14 +61,12 @@ impl Proxy {
 
 async fn accept(
     listener: TcpListener,
-    target: String,
-    (network, is_closed): (watch::Receiver<Network>, watch::Receiver<bool>),
+    targets: watch::Receiver<Option<String>>,
+    network: watch::Receiver<Network>,
 ) {
     while let Ok((near, _)) = listener.accept().await {
-        if *is_closed.borrow() {
-            continue;
-        }
-        tokio::task::spawn(connect(near, target.clone(), network.clone()));
+        let Some(target) = targets.borrow().clone() else { continue };
+        tokio::task::spawn(connect(near, target, network.clone()));
     }
 }
 

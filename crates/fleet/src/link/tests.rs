@@ -16,8 +16,13 @@ fn running() -> (Link<Full<Bytes>>, watch::Sender<Option<Peer>>, Shutdown, Super
     let shutdown = Shutdown::new();
     let supervisor = Supervisor::new(shutdown.clone());
     let clock = Arc::new(SystemClock);
-    let (link, driver) =
-        link(LinkSettings { clock, supervisor: supervisor.clone(), keepalive: KEEPALIVE, secure: None });
+    let (link, driver) = link(LinkSettings {
+        cluster_id: 7,
+        clock,
+        supervisor: supervisor.clone(),
+        keepalive: KEEPALIVE,
+        secure: None,
+    });
     let (peers, known) = watch::channel(None);
     let driven = driver.run(known, shutdown.clone());
     supervisor.spawn("link", TaskKind::Request, async move {

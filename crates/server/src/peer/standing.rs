@@ -155,7 +155,8 @@ mod tests {
         let time = ManualClock::default();
         let (clock, shutdown) = (Arc::new(time.clone()), Shutdown::new());
         let supervisor = Supervisor::new(shutdown.clone());
-        let settings = LinkSettings { clock: clock.clone(), supervisor, keepalive: LEASE, secure: None };
+        let settings =
+            LinkSettings { cluster_id: 7, clock: clock.clone(), supervisor, keepalive: LEASE, secure: None };
         let (leads, here) = watch::channel(true);
         let standing = Standing::new(here, (shutdown.clone(), shutdown), clock, fleet::link(settings).0);
         let (sender, leaderless) = watch::channel(false);

@@ -147,6 +147,7 @@ impl Follows {
 
         let shared_clock: Arc<dyn Clock> = Arc::new(clock.clone());
         let settings = LinkSettings {
+            cluster_id: 7,
             clock: shared_clock.clone(),
             supervisor: supervisor.clone(),
             keepalive: Duration::from_secs(60),

@@ -69,6 +69,7 @@ mod tests {
         fn new() -> Follower {
             let (clock, stops) = (ManualClock::default(), Shutdown::new());
             let settings = LinkSettings {
+                cluster_id: 7,
                 clock: Arc::new(clock.clone()),
                 supervisor: Supervisor::new(stops.clone()),
                 keepalive: Duration::from_secs(60),

@@ -1,0 +1,50 @@
+//! Who is at the other end of a new connection. A name may resolve to where a pod was a moment ago, and another one is now: with a
+//! certificate for all of them nothing else shows that, and a connection that lives is never made again.
+
+use http::{HeaderMap, HeaderName};
+
+use super::Peer;
+use crate::member::member_id;
+
+const CLUSTER: HeaderName = HeaderName::from_static("orlop-cluster-id");
+const MEMBER: HeaderName = HeaderName::from_static("orlop-member-id");
+
+/// The headers with which the member called `name` answers a `GET /`, the first request on each connection.
+pub fn introduction(cluster_id: u64, name: &str) -> HeaderMap {
+    HeaderMap::from_iter([(CLUSTER, cluster_id.into()), (MEMBER, member_id(cluster_id, name).into())])
+}
+
+/// Says what is wrong when somebody else than `peer` has answered. One of an earlier version does not say who it is.
+pub(super) fn check(answer: &HeaderMap, cluster_id: u64, peer: &Peer) -> Result<(), String> {
+    let number = |name| answer.get(name)?.to_str().ok()?.parse::<u64>().ok();
+    let Some((cluster, member)) = number(CLUSTER).zip(number(MEMBER)) else { return Ok(()) };
+    // Where a leader should be, heartbeats find that, and end this process when it stays so.
+    let is_told_later = cluster != cluster_id && peer.term > 0;
+    if member == member_id(cluster_id, &peer.name) || is_told_later {
+        return Ok(());
+    }
+    Err(format!(
+        "another server answers there, member {member:x} of cluster {cluster:016x}: if that lasts, give each server \
+         --advertise-peer-urls of its own"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_who_is_meant_is_believed_and_who_does_not_say() {
+        let owner = Peer { name: "a".to_owned(), term: 0, url: String::new() };
+        let leader = Peer { term: 3, ..owner.clone() };
+        for (answer, as_owner, as_leader) in [
+            (introduction(7, "a"), true, true),
+            (HeaderMap::new(), true, true),
+            (introduction(7, "b"), false, false),
+            (introduction(8, "a"), false, true),
+        ] {
+            let is_believed = [&owner, &leader].map(|peer| check(&answer, 7, peer).is_ok());
+            assert_eq!(is_believed, [as_owner, as_leader], "{answer:?}");
+        }
+    }
+}
