@@ -37,6 +37,9 @@ pub struct Config {
     pub reserve_bytes: u64,
     /// Bytes of batches that may wait for the writer (default 64 MiB). More wait outside, without memory here.
     pub queue_bytes_max: u64,
+    /// Bytes that the files should stay below (default: none). Near that, segments are rewritten as soon as a tenth is dead, not a
+    /// third. Nothing is refused here.
+    pub quota_bytes: Option<u64>,
     /// The clock for measurements.
     pub clock: Arc<dyn Clock>,
     /// The randomness that makes segments of different directories unlike each other.
@@ -53,6 +56,7 @@ impl Config {
             segment_bytes: 32 * MIB,
             reserve_bytes: 48 * MIB,
             queue_bytes_max: 64 * MIB,
+            quota_bytes: None,
             clock: Arc::new(SystemClock),
             random: Arc::new(SystemRandom),
             observer: None,

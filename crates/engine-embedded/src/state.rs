@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::config::Config;
 use crate::format::record_len;
 use crate::fs::File;
 use crate::index::{Entry, Index};
@@ -334,9 +335,13 @@ impl State {
     }
 
     /// Whether so much is dead that segments should be rewritten: the files are to stay within one and a half
-    /// times what is live, and two segments.
-    pub(crate) fn wants_reclaim(&self, segment_bytes: u64) -> bool {
-        self.total_bytes > self.live_bytes + self.live_bytes / 2 + 2 * segment_bytes
+    /// times what is live, and two segments. In the last fifth below a quota, within what is worth rewriting at all.
+    pub(crate) fn wants_reclaim(&self, config: &Config) -> bool {
+        let dead_bytes = self.total_bytes.saturating_sub(self.live_bytes);
+        match config.quota_bytes.is_some_and(|quota| self.total_bytes > quota / 5 * 4) {
+            true => dead_bytes > self.live_bytes / 8 + config.segment_bytes,
+            false => dead_bytes > self.live_bytes / 2 + 2 * config.segment_bytes,
+        }
     }
 
     /// Bytes written to the segments that exist, and bytes of live records in them.

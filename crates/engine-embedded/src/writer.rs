@@ -252,7 +252,7 @@ impl Writer {
         let active = &self.log.active;
         state.grow_segment(active.header.segment, active.end, active.sealed);
         state.room = self.log.room();
-        let wants = state.wants_reclaim(self.shared.config.segment_bytes);
+        let wants = state.wants_reclaim(&self.shared.config);
         drop(state);
         if wants {
             self.shared.signals.check();

@@ -93,6 +93,7 @@ pub(crate) async fn open_engine(
         EngineKind::Memory => Ok(Arc::new(MemoryEngine::new())),
         EngineKind::Embedded => {
             let settings = engine_embedded::Config {
+                quota_bytes: Some(config.quota_backend_bytes).filter(|quota| *quota > 0),
                 clock: world.clock.clone(),
                 random: world.random.clone(),
                 observer: Some(Arc::new(EngineObserver::new(metrics.clone()))),

@@ -191,6 +191,21 @@ async fn reclaim_gives_back_what_is_dead() {
 }
 
 #[tokio::test]
+async fn near_a_quota_what_is_dead_is_given_back_unasked_before_it_is_a_third() {
+    const QUOTA: u64 = 1 << 20;
+    let config = Config { quota_bytes: Some(QUOTA), ..small() };
+    let engine = EmbeddedEngine::open_on(config, Arc::new(SimFs::default())).unwrap();
+    for number in (0..720).chain(0..300) {
+        engine.commit(put(&format!("key {number}"), vec![7; 1000])).await.unwrap();
+    }
+    let late = SystemClock.now() + Duration::from_secs(60);
+    while engine.usage().total_bytes > QUOTA / 10 * 9 {
+        assert!(SystemClock.now() < late, "{:?}", engine.usage());
+        SystemClock.sleep_until(SystemClock.now() + Duration::from_millis(5)).await;
+    }
+}
+
+#[tokio::test]
 async fn what_is_left_of_a_large_batch_is_copied_in_small_steps() {
     let dir = tempfile::tempdir().unwrap();
     let engine = EmbeddedEngine::open(Config { segment_bytes: 8 << 20, ..config(&dir) }).unwrap();

@@ -50,9 +50,8 @@ impl Upkeep {
     /// Rewrites the worst segments until little enough is dead.
     pub(super) fn reclaim_worst(&self) {
         loop {
-            let segment_bytes = self.shared.config.segment_bytes;
             let full = self.is_full();
-            if !full && !self.shared.state.read().wants_reclaim(segment_bytes) {
+            if !full && !self.shared.state.read().wants_reclaim(&self.shared.config) {
                 return;
             }
             let Some(victim) = self.worst(u32::MAX).or_else(|| self.keeps_deletions(u32::MAX)) else {
