@@ -47,6 +47,8 @@ pub(crate) struct Backend {
     pub(crate) snapshots: Arc<Semaphore>,
     /// And for each check.
     pub(crate) checks: Arc<Semaphore>,
+    /// Held by the defragmentation that is under way.
+    pub(crate) defragmenting: Arc<tokio::sync::Mutex<()>>,
     /// Given when the server stops serving, before connections are drained.
     pub(crate) stopping: Shutdown,
     /// Every call holds the backend: what has to go on until the last one is answered hears of it when this is dropped.

@@ -134,6 +134,7 @@ impl Server {
             supervisor: supervisor.clone(),
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
+            defragmenting: Arc::default(),
             stopping: Shutdown::new(),
             _drained: drained.begin_on_drop(),
         });

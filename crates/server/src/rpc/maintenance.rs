@@ -4,8 +4,6 @@ use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use layout::system::Alarm;
 use model::{ReadRevision, Revision};
-use partition::ReadFailure;
-use prometheus_client::metrics::gauge::Gauge;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo,
@@ -14,9 +12,8 @@ use proto::etcdserverpb::{
 };
 use proto::service::maintenance_server::Maintenance;
 use tonic::{Request, Response, Status};
-use tracing::info;
 
-use super::{hash, snapshot};
+use super::{defragment, hash, snapshot};
 use crate::backend::Backend;
 use crate::error::EtcdError;
 use crate::failure;
@@ -32,10 +29,6 @@ pub(crate) fn alarm_name(alarm: Alarm) -> &'static str {
         Alarm::NoSpace => "NOSPACE",
         Alarm::Corrupt => "CORRUPT",
     }
-}
-
-fn engine_failure(error: engine::ReadError) -> Status {
-    failure::read(ReadFailure::from(error))
 }
 
 fn signed(bytes: u64) -> i64 {
@@ -73,26 +66,6 @@ impl MaintenanceService {
         }
     }
 
-    /// Deletes what only watchers before the compacted revision need, and has the engine give back what deleted records took.
-    async fn give_space_back(&self) -> Result<(), Status> {
-        let (store, engine) = (&self.0.store, &self.0.engine);
-        let freed = match self.leads() {
-            true => store.keys.free_replaced().await,
-            false => Ok(()),
-        };
-        let mut reclaimed = engine.reclaim().await;
-        if freed.is_err() {
-            // A full disk may have had no room even for deletions, and have some now, also when a part of it cannot be read.
-            store.keys.free_replaced().await.map_err(failure::read)?;
-            reclaimed = engine.reclaim().await;
-        }
-        reclaimed.map_err(engine_failure)
-    }
-
-    fn leads(&self) -> bool {
-        *self.0.store.leading().borrow()
-    }
-
     async fn carry_out(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, Status> {
         let system = &self.0.store.system;
         let own = self.0.config.member_id;
@@ -120,22 +93,6 @@ impl MaintenanceService {
     }
 }
 
-/// Counts as one of those under way until it is dropped.
-struct Counting<'a>(&'a Gauge);
-
-impl Counting<'_> {
-    fn begin(gauge: &Gauge) -> Counting<'_> {
-        gauge.inc();
-        Counting(gauge)
-    }
-}
-
-impl Drop for Counting<'_> {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
-}
-
 #[async_trait]
 impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
@@ -151,7 +108,7 @@ impl Maintenance for MaintenanceService {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         self.0.access(request.extensions()).ask()?;
         // Clients decide by this answer what they may use: a store that cannot be read gives none.
-        self.0.check_engine().await.map_err(engine_failure)?;
+        self.0.check_engine().await.map_err(|error| failure::read(error.into()))?;
         if let Some(peers) = &self.0.peers {
             ask_for_alarms(peers, &self.0.store.system, self.0.clock.as_ref()).await;
         }
@@ -163,13 +120,7 @@ impl Maintenance for MaintenanceService {
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
         self.0.access(request.extensions()).administer()?;
-        info!("giving space back");
-        let metrics = &self.0.metrics.maintenance;
-        let under_way = Counting::begin(&metrics.defragmenting);
-        let begun = self.0.clock.now();
-        self.give_space_back().await?;
-        metrics.defragment_secs.observe(self.0.clock.now().saturating_sub(begun));
-        drop(under_way);
+        defragment::run(&self.0).await?;
         // etcd leaves the header out.
         Ok(Response::new(DefragmentResponse { header: None }))
     }

@@ -212,6 +212,25 @@ async fn a_full_disk_without_room_for_a_deletion_still_gives_space_back() {
     server.stop().await;
 }
 
+#[tokio::test]
+async fn space_is_given_back_though_the_client_has_stopped_waiting() {
+    let (server, engine) = faulty().await;
+    for value in ["1", "2"] {
+        server.try_put(put_of("a", value)).await.unwrap();
+    }
+    server.kv().compact(CompactionRequest { revision: 3, physical: true }).await.unwrap();
+    let (hold, mut maintenance) = (engine.hold_next_commit(), server.maintenance());
+    tokio::select! {
+        done = maintenance.defragment(DefragmentRequest {}) => panic!("its deletions are held: {done:?}"),
+        () = hold.reached() => {}
+    }
+    let has = async |part: &str| server.get("/metrics").await.1.contains(part).then_some(());
+    eventually(|| has(r#"grpc_method="Defragment",grpc_code="Canceled"} 1"#)).await;
+    hold.release();
+    eventually(|| has("etcd_disk_backend_defrag_duration_seconds_count 1")).await;
+    server.stop().await;
+}
+
 /// Another partition holds up what is visible, so that nobody can say what now is.
 #[tokio::test]
 async fn a_watch_from_now_on_waits_and_the_others_go_on() {
