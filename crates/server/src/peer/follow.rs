@@ -201,7 +201,7 @@ impl Following {
         };
         let replica = self.store.replica();
         info!(leader, passed_on_by, revision = replica.position().get(), "following the leader");
-        let mut passes_on = None;
+        let (mut passes_on, mut published) = (None, None);
         loop {
             let item = tokio::select! {
                 biased;
@@ -222,6 +222,7 @@ impl Following {
                     });
                 }
             };
+            published = published.max(item.published).max(item.batch.as_ref().map(|batch| batch.revision));
             let mut taking = pin!(self.take(&replica, item));
             let taken = tokio::select! {
                 biased;
@@ -239,8 +240,11 @@ impl Following {
                 warn!(leader, passed_on_by, reason, "the leader's stream cannot be used");
                 return Ok(broken(reason));
             }
-            // What came before it was published is here now.
-            passes_on.get_or_insert_with(|| self.feeds.pass_on());
+            // Whoever is fed here is told that this process's position is published. What it has loaded may lie above that, with
+            // something below still on its way: the other one would read the logs without it, and never look there again.
+            if published >= Some(replica.position().get()) {
+                passes_on.get_or_insert_with(|| self.feeds.pass_on());
+            }
         }
     }
 

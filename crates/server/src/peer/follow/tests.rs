@@ -7,7 +7,7 @@ use fleet::Peer;
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use layout::KeySpace;
-use model::Revision;
+use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
 use partition::{Candidate, Presence, Settings, World};
 use prometheus_client::registry::Registry;
 use proto::peer as wire;
@@ -132,6 +132,10 @@ struct Follows {
 impl Follows {
     /// All has been published through this revision.
     async fn new(published: Revision) -> Follows {
+        Follows::loaded_from(Arc::new(MemoryEngine::new()), published).await
+    }
+
+    async fn loaded_from(memory: Arc<MemoryEngine>, published: Revision) -> Follows {
         let (clock, supervisor) = (ManualClock::default(), Supervisor::new(Shutdown::new()));
         let (sender, asked) = mpsc::unbounded_channel();
         let breaks = Shutdown::new();
@@ -164,7 +168,7 @@ impl Follows {
             let clock = of_engine.clone();
             Box::pin(async move { clock.sleep_until(clock.now() + length).await })
         };
-        let engine = Arc::new(FaultEngine::with_delay(Arc::new(MemoryEngine::new()), Arc::new(delay)));
+        let engine = Arc::new(FaultEngine::with_delay(memory, Arc::new(delay)));
         let world = World {
             engine: engine.clone(),
             clock: shared_clock.clone(),
@@ -207,6 +211,40 @@ async fn patience(following: &Following, clock: &ManualClock) -> Duration {
         tokio::task::yield_now().await;
     }
     clock.now() - begun
+}
+
+#[tokio::test]
+async fn what_was_loaded_is_not_passed_on_before_it_is_published() {
+    let memory = Arc::new(MemoryEngine::new());
+    let world = World {
+        engine: memory.clone(),
+        clock: Arc::new(ManualClock::default()),
+        random: Arc::new(SeededRandom::new(1)),
+        supervisor: Supervisor::new(Shutdown::new()),
+    };
+    let leader = Store::open(world, Settings::new(KeySpace::new("").unwrap())).await.unwrap();
+    let (key, value, lease) =
+        (Key::new("k").unwrap(), PutValue::Set("".into()), PutLease::Set(LeaseId::NONE));
+    let put = Txn::only(Op::Put(PutOp { key, value, lease, return_previous: false }));
+    let before = leader.keys.txn(put.clone()).await.unwrap().revision;
+    let loaded = leader.keys.txn(put).await.unwrap().revision;
+    for published in [before, loaded] {
+        let all = Follows::loaded_from(memory.clone(), published).await;
+        let heard = async {
+            while all.following.heard.behind(Revision::NONE) < published.get() {
+                tokio::task::yield_now().await;
+            }
+            match published == loaded {
+                true => all.following.feeds.passing_on().await,
+                false => assert!(!follows(&all.following)),
+            }
+        };
+        tokio::select! {
+            biased;
+            lost = all.following.follow() => panic!("{lost}"),
+            () = heard => {}
+        }
+    }
 }
 
 #[tokio::test]
