@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base::{Clock, PlantedBug, Supervisor, TaskKind, is_planted};
 use layout::log::Slot;
-use model::{Event, LeaseId, Revision};
+use model::{Event, KeyRange, LeaseId, Revision};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -82,6 +82,8 @@ impl Line {
 #[derive(Clone)]
 pub(crate) struct Asking {
     pub(crate) tenure: Tenure,
+    /// Those of the partition when it was taken up; all until then.
+    pub(crate) keys: KeyRange,
     pub(crate) line: Arc<Line>,
     /// Becomes true when the partition is to be given back.
     pub(crate) recalled: watch::Receiver<bool>,

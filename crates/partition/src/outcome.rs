@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use model::{RangeOp, Revision};
+use model::{RangeOp, ReadRevision, Revision};
 
 use crate::values::Found;
 
@@ -25,6 +25,17 @@ pub struct BranchOutcome<R = RangeOutcome, V = Bytes> {
 }
 
 impl BranchOutcome<Unread, Found> {
+    /// Whether one of its ranges names a later revision than this.
+    pub(crate) fn reads_above(&self, revision: Revision) -> bool {
+        self.ops.iter().any(|op| match op {
+            OpOutcome::Range { outcome, .. } => {
+                matches!(outcome.op.revision, ReadRevision::At(at) if at > revision)
+            }
+            OpOutcome::Put { .. } | OpOutcome::Delete { .. } => false,
+            OpOutcome::Txn(nested) => nested.reads_above(revision),
+        })
+    }
+
     /// It changed nothing, and says that it saw the state at `revision`.
     pub(crate) fn observed_at(&mut self, revision: Revision) {
         for op in &mut self.ops {

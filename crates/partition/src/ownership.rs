@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::TaskKind;
 use layout::log::Epoch;
 use layout::map::PartitionMap;
-use model::LeaseId;
+use model::{KeyRange, LeaseId};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tracing::info;
@@ -47,6 +47,8 @@ struct State {
     tenures: usize,
     /// The places of the partitions that are owned, and at which epoch: the tenure before this one may end after it has begun.
     owned: BTreeMap<usize, Epoch>,
+    /// The keys of the tenures that may have a batch begun, also of those that are recalled.
+    keys: BTreeMap<Tenure, KeyRange>,
 }
 
 impl Default for Owned {
@@ -86,8 +88,24 @@ impl Owned {
         })
     }
 
-    fn leave(&self) {
-        self.state.send_modify(|state| state.tenures -= 1);
+    fn leave(&self, tenure: Tenure) {
+        self.state.send_modify(|state| {
+            state.tenures -= 1;
+            state.keys.remove(&tenure);
+        });
+    }
+
+    /// Notes the keys of a tenure; `false` while one of another partition has some of them, which was split since. The versions
+    /// of its stuck batch are in the index, and only tenures of one partition wait for one another at its desk.
+    fn claim(&self, tenure: Tenure, keys: &KeyRange) -> bool {
+        self.state.send_if_modified(|state| {
+            let mut others = state.keys.iter().filter(|(other, _)| other.partition != tenure.partition);
+            let is_free = !others.any(|(_, of_other)| of_other.overlaps(keys));
+            if is_free {
+                state.keys.insert(tenure, keys.clone());
+            }
+            is_free
+        })
     }
 
     fn begin(&self, place: usize, epoch: Epoch) {
@@ -203,7 +221,8 @@ impl Ownership {
     ) -> Asking {
         let world = &self.opening.world;
         let (clock, supervisor) = (world.clock.clone(), world.supervisor.clone());
-        Asking { tenure, line, recalled, unsettled, shared: self.shared.clone(), clock, supervisor }
+        let keys = KeyRange::all();
+        Asking { tenure, keys, line, recalled, unsettled, shared: self.shared.clone(), clock, supervisor }
     }
 
     /// Owns a partition until it is recalled or lost.
@@ -212,7 +231,7 @@ impl Ownership {
             return;
         }
         let end = self.own(asking.clone(), before).await;
-        self.owned.leave();
+        self.owned.leave(asking.tenure);
         let Tenure { partition, epoch } = asking.tenure;
         match end {
             Ok(()) => info!(partition = partition.0, epoch = epoch.0, "a partition is given back"),
@@ -240,12 +259,16 @@ impl Ownership {
         if !arrived || self.replica.is_behind() {
             return Err("what came before has not arrived in time".to_owned());
         }
+        let keys = self.shared.look_up(|map| map.range(place));
+        if !self.owned.claim(asking.tenure, &keys) {
+            return Err("a batch of the partition that it was split off has not ended here".to_owned());
+        }
         let taken = self.opening.take_up(partition, slot, epoch).await.map_err(|error| error.to_string())?;
         info!(partition = partition.0, epoch = epoch.0, "this server owns a partition");
         asking.line.say(FromOwner::Owns(asking.tenure));
         let sequencer = Sequencer {
             shared: self.shared.clone(),
-            source: Source::Leader(asking),
+            source: Source::Leader(Asking { keys, ..asking }),
             reach: Reach::One(place, SharedLog::new(self.opening.pen(partition, &taken))),
             newest: revision,
         };

@@ -10,7 +10,7 @@ use model::{ChangeKind, Event, EventBatch, Key, KeyRange, Revision};
 use parking_lot::Mutex;
 
 use crate::error::ReadFailure;
-use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead};
+use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead, reclaimed_of};
 use crate::state::Shared;
 
 /// What became of a batch that a replica was given.
@@ -153,7 +153,9 @@ impl Replica {
             (fed.behind.clone(), self.position())
         };
         let read = |from| async move {
-            Ok::<_, ReadFailure>((from, self.shared.changes_after(from, position).await?))
+            let changes = self.shared.changes_after(from, position).await?;
+            self.check_not_trimmed(from).await?;
+            Ok::<_, ReadFailure>((from, changes))
         };
         let mut logs = stream::iter(behind.into_iter().map(read)).buffered(LOGS_AT_ONCE_MAX);
         while let Some((from, changes)) = logs.try_next().await? {
@@ -171,6 +173,17 @@ impl Replica {
             fed.behind.retain(|of| *of != from);
         }
         Ok(())
+    }
+
+    /// [`ReadFailure::Compacted`] when slots behind this one were given up. That need not show as a gap: one that slept over its
+    /// takeover leaves it in the place of such a slot.
+    async fn check_not_trimmed(&self, (partition, slot): (PartitionId, Slot)) -> Result<(), ReadFailure> {
+        let snapshot = self.shared.engine.snapshot().await?;
+        if reclaimed_of(snapshot.as_ref(), &self.shared.space, partition).await?.trimmed_through <= slot {
+            return Ok(());
+        }
+        let compacted = self.shared.values.compacted_in(snapshot.as_ref()).await?;
+        Err(ReadFailure::Compacted(compacted.unwrap_or(Revision::NONE)))
     }
 
     /// Takes no batches any more: this process owns the keys, and makes them.

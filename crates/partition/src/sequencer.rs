@@ -22,7 +22,7 @@ use model::{Change, ChangeKind, Event, Key, LeaseId, Op, PutLease, Revision, Txn
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::begun::BegunBatch;
-use crate::error::TxnFailure;
+use crate::error::{ReadFailure, TxnFailure};
 use crate::evaluate::{
     Evaluation, Leases, NotEvaluated, Pending, Present, delete_attached, evaluate, take_back,
 };
@@ -282,14 +282,21 @@ impl Sequencer {
     }
 
     /// Nothing was changed: the numbers go back, and nobody is told one that another partition has on its way, and may
-    /// never use.
+    /// never use; nor may anybody have read at it.
     fn only_looked(&mut self, round: &mut Round) {
         self.give_all_back(round);
         self.newest = self.source.newest(round.told, &self.shared);
         for done in &mut round.done {
-            if let Done::Txn { answer: Ok(evaluated), .. } = done {
-                evaluated.revision = self.newest;
-                evaluated.branch.observed_at(self.newest);
+            let Done::Txn { answer, .. } = done else { continue };
+            match answer {
+                Ok(evaluated) if evaluated.branch.reads_above(self.newest) => {
+                    *answer = Err(ReadFailure::FutureRevision.into());
+                }
+                Ok(evaluated) => {
+                    evaluated.revision = self.newest;
+                    evaluated.branch.observed_at(self.newest);
+                }
+                Err(_) => {}
             }
         }
     }
@@ -395,8 +402,7 @@ impl Sequencer {
     /// A partition that was only looked at gets a slot too: its owner could be another one by now.
     async fn append(&mut self, round: &Round, held: &mut [HeldLog]) -> Result<(), AppendError> {
         let Some(before) = round.numbers.as_ref().map(|numbers| numbers.first.previous()) else {
-            let is_owner_elsewhere = matches!(self.source, Source::Leader(_));
-            if is_owner_elsewhere && self.shared.is_changed_by_others(self.place(), round.told) {
+            if self.may_have_seen_later(round.told) {
                 return Err(AppendError::Deposed("another process owns the partition by now".to_owned()));
             }
             return self.source.confirm().await.map_err(AppendError::Refused);
@@ -407,6 +413,14 @@ impl Sequencer {
         let writes = || writes_of(&round.pending, space, before);
         let mut logs: Vec<&mut LogWriter> = held.iter_mut().map(|log| &mut **log).collect();
         append_to_all(&mut logs, bodies, self.newest, class, writes).await
+    }
+
+    /// Whether this is an owner beside the leader whose index may have what others did to its keys above `told`. After a split that is
+    /// counted for another partition.
+    fn may_have_seen_later(&self, told: Revision) -> bool {
+        let Source::Leader(asking) = &self.source else { return false };
+        self.shared.is_changed_by_others(self.place(), told)
+            || self.shared.look_up(|map| map.range(self.place())) != asking.keys
     }
 
     /// What each log's slot says.

@@ -10,14 +10,14 @@ use engine::{Engine, MemoryEngine};
 use layout::log::{Epoch, Incarnation};
 use layout::map::PartitionMap;
 use layout::system::Alarm;
-use model::{EventBatch, LeaseId, LeaseTtl, Revision, Txn};
+use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, Revision, Txn};
 use partition::{
-    Assignments, Before, Detached, FromOwner, Grant, Presence, Settings, Store, Tenure, ToOwner, TxnFailure,
-    World,
+    Assignments, Before, Detached, FromOwner, Grant, Presence, Settings, Store, Tenure, Through, ToOwner,
+    TxnFailure, World,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-use crate::common::{Machine, USER, delete, key, put, put_op, retentive, settle, space};
+use crate::common::{Machine, USER, delete, delete_op, key, put, put_op, retentive, settle, space};
 use crate::settling::Noting;
 
 /// The leader's end of a line to an owner.
@@ -82,6 +82,56 @@ async fn a_tenure_that_ends_late_leaves_the_next_one_as_it_is() {
     .await;
 }
 
+fn grant_of(first: i64, newest: i64) -> Result<Grant, String> {
+    let (first, newest) = (Revision::new(first), Revision::new(newest));
+    Ok(Grant { taker: 1, first, newest, compacted: None, attachable: Vec::new(), alarms: Vec::new() })
+}
+
+#[tokio::test]
+async fn a_partition_is_not_taken_up_while_a_batch_of_the_one_that_it_was_split_off_is_stuck() {
+    with_owner(async |owner, mut leader| {
+        leader.assign(1).await;
+        let hold = owner.engine.hold_next_commit();
+        let split = async {
+            let (tenure, request) = leader.asked().await;
+            leader.says.send(ToOwner::Granted(tenure, request, grant_of(3, 2))).unwrap();
+            hold.reached().await;
+            let next = leader.machine.rival().await.unwrap();
+            let partition = next.store.keys.split(key("m")).await.unwrap();
+            let child = Tenure { partition, epoch: Epoch::in_term(Epoch(next.store.term()), 5).unwrap() };
+            let (slot, _) = *next.slots(partition).await.last().unwrap();
+            let before = Before { slot, revision: Revision::new(2), partitions: 2 };
+            leader.says.send(ToOwner::Assign(child, before)).unwrap();
+            let answer = leader.hears.recv().await.unwrap();
+            assert!(matches!(answer, FromOwner::Released(of) if of == child), "{answer:?}");
+            hold.release();
+        };
+        let (stuck, ()) = tokio::join!(owner.txn(put("z", "never")), split);
+        assert_eq!(stuck.unwrap_err(), TxnFailure::Elsewhere);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_owner_that_slept_over_a_split_shows_nothing_later_than_it_says() {
+    with_owner(async |owner, mut leader| {
+        leader.assign(1).await;
+        let sleep = async {
+            let (tenure, request) = leader.asked().await;
+            let next = leader.machine.rival().await.unwrap();
+            next.store.keys.split(key("m")).await.unwrap();
+            let later = next.put("z", "later").await;
+            owner.store.keys.look_for_partitions(2).await.unwrap();
+            owner.store.replica().catch_up(Through::Published(later)).await.unwrap();
+            leader.says.send(ToOwner::Granted(tenure, request, grant_of(9, 2))).unwrap();
+        };
+        let success = vec![Op::Range(RangeOp::of(KeyRange::single(&key("z")))), delete_op("absent")];
+        let (looked, ()) = tokio::join!(owner.txn(Txn { success, ..Txn::default() }), sleep);
+        assert_eq!(looked, Err(TxnFailure::Elsewhere));
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_batch_that_the_leader_has_found_by_itself_is_answered() {
     with_owner(async |owner, mut leader| {
@@ -89,15 +139,7 @@ async fn a_batch_that_the_leader_has_found_by_itself_is_answered() {
         let found = async {
             let (tenure, request) = leader.asked().await;
             let (first, newest) = (Revision::new(3), Revision::new(2));
-            let grant = Grant {
-                taker: 1,
-                first,
-                newest,
-                compacted: None,
-                attachable: Vec::new(),
-                alarms: Vec::new(),
-            };
-            leader.says.send(ToOwner::Granted(tenure, request, Ok(grant))).unwrap();
+            leader.says.send(ToOwner::Granted(tenure, request, grant_of(3, 2))).unwrap();
             let Some(FromOwner::Settle(_, _, settled)) = leader.hears.recv().await else { panic!() };
             // Nobody answers that: the partition was taken back meanwhile, and the batch found in the log.
             let batch = EventBatch { after: newest, revision: first, events: settled.events };

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use engine::fault::{CommitFault, ReadFault};
+use engine::{Batch, Engine};
 use futures_util::FutureExt;
-use layout::log::{Body, PartitionId};
+use layout::log::{Body, LogRecord, PartitionId};
 use layout::map::PartitionMap;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use parking_lot::Mutex;
 use partition::{BatchLimits, Follower, NotConfirmed, ReadFailure, Settings, Through, TxnFailure, UserKeys};
 
-use crate::common::{Machine, delete_op, deleted, forgetful, key, put, put_op, retentive, settle};
+use crate::common::{Machine, delete_op, deleted, forgetful, key, put, put_op, retentive, settle, space};
 
 const LEASE: LeaseId = LeaseId(9);
 const LOWER: PartitionId = PartitionId(1);
@@ -328,4 +329,43 @@ async fn what_may_have_happened_is_not_passed_over_by_what_comes_after() {
     drop(partition);
     let machine = machine.restart().await;
     assert_eq!(keys_at(&machine.store.keys, ReadRevision::Latest).await, (3, 2));
+}
+
+#[tokio::test]
+async fn who_changes_nothing_cannot_read_at_a_revision_that_is_on_its_way_elsewhere() {
+    let machine = Machine::start(halves(retentive())).await;
+    let hold = machine.engine.hold_next_commit();
+    let (written, looked) = tokio::join!(machine.txn(put("z", "")), async {
+        hold.reached().await;
+        let revision = ReadRevision::At(Revision::new(2));
+        let read = Op::Range(RangeOp { revision, ..RangeOp::of(KeyRange::single(&key("a"))) });
+        let looked = machine.txn(Txn { success: vec![read, delete_op("absent")], ..Txn::default() }).await;
+        hold.release();
+        looked
+    });
+    assert_eq!(written.unwrap().revision, Revision::new(2));
+    assert_eq!(looked, Err(ReadFailure::FutureRevision.into()));
+}
+
+#[tokio::test]
+async fn who_has_loaded_is_not_misled_by_takeovers_in_the_places_of_slots_that_were_given_up() {
+    let machine = Machine::start(halves(retentive())).await;
+    let (loaded, before) = machine.slots(LOWER).await.pop().unwrap();
+    let hold = machine.engine.hold_next_commit();
+    let (_, (follower, _candidate)) = tokio::join!(machine.put("a", "on its way"), async {
+        hold.reached().await;
+        machine.txn(put("z", "")).await.unwrap();
+        let follower = machine.follower(2).await;
+        hold.release();
+        follower
+    });
+    machine.put("b", "").await;
+    machine.compact(4).await;
+    let mut stray = Batch::new();
+    let trimmed = space().log_key(LOWER, loaded.next());
+    let takeover = LogRecord { body: Body::Takeover, ..before };
+    stray.insert(trimmed.clone(), space().encode_log(&trimmed, &takeover));
+    machine.engine.commit(stray).await.unwrap();
+    let caught_up = follower.store.replica().catch_up(Through::Published(Revision::new(3))).await;
+    assert_eq!(caught_up, Err(ReadFailure::Compacted(Revision::new(4))));
 }
