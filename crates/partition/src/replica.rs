@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use base::{PlantedBug, is_planted};
+use engine::{Direction, KeySpan, Scan};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use layout::log::{PartitionId, Slot};
+use layout::log::{Epoch, PartitionId, Slot};
 use layout::object::meta_of;
 use model::{ChangeKind, Event, EventBatch, Key, KeyRange, Revision};
 use parking_lot::Mutex;
 
 use crate::error::ReadFailure;
 use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead, reclaimed_of};
+use crate::reclaim::{LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
 use crate::state::Shared;
 
 /// What became of a batch that a replica was given.
@@ -92,6 +94,11 @@ impl Replica {
         self.apply_now(batch)
     }
 
+    /// How far to catch up for a batch that has met a gap. It may begin below what was loaded, and says that all of that is published.
+    pub fn before(&self, batch: &EventBatch) -> Through {
+        Through::Published(batch.after.max(self.position()))
+    }
+
     fn apply_now(&self, batch: Arc<EventBatch>) -> Applied {
         let fed = self.fed.lock();
         let position = self.position();
@@ -154,7 +161,7 @@ impl Replica {
         };
         let read = |from| async move {
             let changes = self.shared.changes_after(from, position).await?;
-            self.check_not_trimmed(from).await?;
+            self.check_no_stray(from).await?;
             Ok::<_, ReadFailure>((from, changes))
         };
         let mut logs = stream::iter(behind.into_iter().map(read)).buffered(LOGS_AT_ONCE_MAX);
@@ -175,15 +182,29 @@ impl Replica {
         Ok(())
     }
 
-    /// [`ReadFailure::Compacted`] when slots behind this one were given up. That need not show as a gap: one that slept over its
-    /// takeover leaves it in the place of such a slot.
-    async fn check_not_trimmed(&self, (partition, slot): (PartitionId, Slot)) -> Result<(), ReadFailure> {
-        let snapshot = self.shared.engine.snapshot().await?;
-        if reclaimed_of(snapshot.as_ref(), &self.shared.space, partition).await?.trimmed_through <= slot {
-            return Ok(());
+    /// [`ReadFailure::Compacted`] when a slot behind this one was given up, and that does not show as a gap: one that slept over its
+    /// takeover has left it in that place. The log goes on behind such a one at a lower epoch, as it never does else (invariant 12).
+    async fn check_no_stray(&self, (partition, slot): (PartitionId, Slot)) -> Result<(), ReadFailure> {
+        let (space, snapshot) = (&self.shared.space, self.shared.engine.snapshot().await?);
+        let trimmed = reclaimed_of(snapshot.as_ref(), space, partition).await?.trimmed_through;
+        let (start, end) =
+            (space.log_key(partition, slot.next()), space.log_key(partition, trimmed.next().next()));
+        let mut rest = (trimmed > slot).then_some(KeySpan { start, end: Some(end) });
+        let mut highest = Epoch(0);
+        while let Some(span) = rest {
+            let (records_max, bytes_max) = (SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX);
+            let scan = Scan { span, direction: Direction::Forward, records_max, bytes_max, values: true };
+            let page = snapshot.scan(&scan).await?;
+            for (key, value) in page.records {
+                let epoch = space.decode_log(&key, &value)?.epoch;
+                if epoch < std::mem::replace(&mut highest, epoch) {
+                    let compacted = self.shared.values.compacted_in(snapshot.as_ref()).await?;
+                    return Err(ReadFailure::Compacted(compacted.unwrap_or(Revision::NONE)));
+                }
+            }
+            rest = page.next;
         }
-        let compacted = self.shared.values.compacted_in(snapshot.as_ref()).await?;
-        Err(ReadFailure::Compacted(compacted.unwrap_or(Revision::NONE)))
+        Ok(())
     }
 
     /// Takes no batches any more: this process owns the keys, and makes them.

@@ -120,7 +120,7 @@ impl Opening {
         let (slot, record) = self.newest_of_leader(lease, seen).await?;
         let free = record.body == Body::Released || record.epoch == Epoch(0);
         if !free {
-            self.tell_of(record.epoch).await?;
+            self.tell_of(&record).await?;
         }
         // Asked after the look: the silence begins when the slot was seen, not when the look began, or the owner's
         // lease could still run.
@@ -173,15 +173,20 @@ impl Opening {
         self.newest(system, known).await
     }
 
-    /// Tells this process who leads, if that is news.
-    async fn tell_of(&self, epoch: Epoch) -> Result<(), ReadFailure> {
-        let is_known = self.role.leader().borrow().as_ref().is_some_and(|known| known.epoch >= epoch);
+    /// Tells this process who leads, if that is news: who has written this slot of the system partition.
+    async fn tell_of(&self, newest: &LogRecord) -> Result<(), ReadFailure> {
+        let is_known = self.role.leader().borrow().as_ref().is_some_and(|known| known.epoch >= newest.epoch);
         if is_known {
             return Ok(());
         }
         let snapshot = self.snapshot().await?;
         if let Some(record) = snapshot.get(&self.settings.space.leader_key()).await? {
             let leader = self.settings.space.decode_leader(&record)?;
+            // One that slept over its takeover has named itself, until the leader writes that record again. Its term would be believed
+            // until there is a later one.
+            if (leader.epoch, leader.incarnation) != (newest.epoch, newest.owner) {
+                return Ok(());
+            }
             info!(leader = leader.name, term = leader.epoch.0, "another server leads the store");
             self.role.saw(leader);
         }

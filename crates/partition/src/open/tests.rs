@@ -166,6 +166,22 @@ async fn a_leader_that_died_within_a_heartbeat_is_replaced_after_a_lease_as_any_
 }
 
 #[tokio::test]
+async fn who_is_named_as_the_leader_and_has_not_written_the_log_is_not_believed() {
+    let (engine, [dead, store], candidate) = beside_a_dead_leader().await;
+    let (space, real) = (KeySpace::default(), dead.leader().borrow().clone().unwrap());
+    let mut stray = real.clone();
+    stray.epoch.0 += 1;
+    let mut leading = pin!(candidate.lead());
+    for named in [stray, real.clone()] {
+        let mut batch = engine::Batch::new();
+        batch.put(space.leader_key(), space.encode_leader(&named));
+        engine.commit(batch).await.unwrap();
+        assert_eq!(engine.within(LEASE.beat(), &mut leading).await, None);
+    }
+    assert_eq!(store.leader().borrow().as_ref(), Some(&real));
+}
+
+#[tokio::test]
 async fn a_look_that_is_held_up_while_nothing_can_be_read_is_no_silence() {
     let (engine, _stores, candidate) = beside_a_dead_leader().await;
     let mut leading = pin!(candidate.lead());

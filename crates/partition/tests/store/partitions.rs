@@ -5,11 +5,13 @@ use std::sync::Arc;
 use engine::fault::{CommitFault, ReadFault};
 use engine::{Batch, Engine};
 use futures_util::FutureExt;
-use layout::log::{Body, LogRecord, PartitionId};
+use layout::log::{Body, Epoch, LogRecord, PartitionId};
 use layout::map::PartitionMap;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use parking_lot::Mutex;
-use partition::{BatchLimits, Follower, NotConfirmed, ReadFailure, Settings, Through, TxnFailure, UserKeys};
+use partition::{
+    Applied, BatchLimits, Follower, NotConfirmed, ReadFailure, Settings, Through, TxnFailure, UserKeys,
+};
 
 use crate::common::{Machine, delete_op, deleted, forgetful, key, put, put_op, retentive, settle, space};
 
@@ -363,9 +365,42 @@ async fn who_has_loaded_is_not_misled_by_takeovers_in_the_places_of_slots_that_w
     machine.compact(4).await;
     let mut stray = Batch::new();
     let trimmed = space().log_key(LOWER, loaded.next());
-    let takeover = LogRecord { body: Body::Takeover, ..before };
+    let takeover = LogRecord { body: Body::Takeover, epoch: Epoch::in_term(Epoch(9), 0).unwrap(), ..before };
     stray.insert(trimmed.clone(), space().encode_log(&trimmed, &takeover));
     machine.engine.commit(stray).await.unwrap();
     let caught_up = follower.store.replica().catch_up(Through::Published(Revision::new(3))).await;
     assert_eq!(caught_up, Err(ReadFailure::Compacted(Revision::new(4))));
+}
+
+#[tokio::test]
+async fn nor_does_it_load_anew_for_slots_that_a_compaction_has_passed_and_kept() {
+    let machine = Machine::start(halves(retentive())).await;
+    for value in ["1", "2"] {
+        machine.put("z", value).await;
+    }
+    let (follower, _candidate) = machine.follower(2).await;
+    machine.store.keys.split(key("f")).await.unwrap();
+    let newest = machine.put("a", "").await;
+    machine.compact(2).await;
+    assert_eq!(follower.store.replica().catch_up(Through::Published(newest)).await, Ok(newest));
+}
+
+#[tokio::test]
+async fn who_has_loaded_takes_a_batch_that_begins_below_that_and_ends_above() {
+    let machine = Machine::start(halves(retentive())).await;
+    let hold = machine.engine.hold_next_commit();
+    let (_, (follower, _candidate)) = tokio::join!(machine.put("a", "on its way"), async {
+        hold.reached().await;
+        machine.put("y", "loaded").await;
+        let follower = machine.follower(2).await;
+        machine.put("z", "later").await;
+        hold.release();
+        follower
+    });
+    let events = machine.store.keys.events(Revision::new(2), &KeyRange::all()).await.unwrap().events;
+    let batch = Arc::new(EventBatch { after: Revision::FIRST, revision: Revision::new(4), events });
+    let replica = follower.store.replica();
+    assert_eq!(replica.apply(batch.clone()).await, Applied::Gap);
+    replica.catch_up(replica.before(&batch)).await.unwrap();
+    assert_eq!((replica.apply(batch).await, follower.store.keys.key_count()), (Applied::Done, 3));
 }

@@ -92,7 +92,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 /// Gives a batch to a replica, and has it look for what is missing before.
 async fn give(replica: &Replica, batch: Arc<EventBatch>) {
     if replica.apply(batch.clone()).await == Applied::Gap {
-        replica.catch_up(Through::Published(batch.after)).await.unwrap();
+        replica.catch_up(replica.before(&batch)).await.unwrap();
         assert_eq!(replica.apply(batch).await, Applied::Done, "the log has every batch that was lost");
     }
 }

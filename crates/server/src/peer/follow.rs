@@ -293,7 +293,7 @@ impl Following {
             return Ok(Ok(()));
         }
         debug!(after = batch.after.get(), position = replica.position().get(), "a batch is missing");
-        if let Err(reason) = self.read_log(Through::Published(batch.after)).await? {
+        if let Err(reason) = self.read_log(replica.before(&batch)).await? {
             return Ok(Err(reason));
         }
         match replica.apply(batch).await {

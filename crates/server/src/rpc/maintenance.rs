@@ -68,6 +68,8 @@ impl MaintenanceService {
 
     async fn carry_out(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, Status> {
         let system = &self.0.store.system;
+        // Who lists alarms, or finds none to clear, writes nothing that would show another leader.
+        system.confirm().await.map_err(|error| failure::read(error.into()))?;
         let own = self.0.config.member_id;
         let member = |alarm: Alarm| AlarmMember { member_id: own, alarm: alarm as i32 };
         let named = u8::try_from(request.alarm).ok().and_then(Alarm::from_number);
