@@ -7,7 +7,7 @@ use bytes::Bytes;
 use engine::{Direction, KeySpan, ReadError, Snapshot};
 use layout::KeySpace;
 use layout::log::{PartitionId, Slot};
-use model::{Key, KeyRange, Revision};
+use model::{KeyRange, Revision};
 
 use crate::finding::{Finding, Observer, Phase};
 use crate::log::{Last, UserLogs};
@@ -40,6 +40,8 @@ struct ObjectsPlace {
     start: Option<ObjectPlace>,
     /// Of a key with more versions than a part takes, the newest record when that showed: it may be written faster than it is read.
     through: Option<Bytes>,
+    /// The last record when the first one was read: keys that ascend may come faster than they are read, too.
+    last: Option<Bytes>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -135,23 +137,29 @@ impl Checking<'_> {
         place: ObjectsPlace,
         bytes_max: u64,
     ) -> Result<Option<Part>, CheckFailure> {
-        let ObjectsPlace { mut start, through } = place;
+        let ObjectsPlace { mut start, through, last } = place;
+        let last = match last {
+            None => self.last_record(&KeyRange::all()).await?,
+            last => last,
+        };
         if let (Some(start), Some(through)) = (&mut start, &through)
             && start.record > *through
-            && let Some(newest) = self.newest_record(&start.key).await?
+            && let Some(newest) = self.last_record(&KeyRange::single(&start.key)).await?
         {
             start.record = newest;
         }
         let key = start.as_ref().map(|start| start.key.clone());
         let compacted = self.compacted().await?;
         let objects = self.objects(&UserLogs::default(), ObjectsPart { start, bytes_max, compacted }).await?;
-        let Some(next) = objects.next else { return Ok(None) };
+        let Some(next) = objects.next.filter(|next| Some(&next.record) <= last.as_ref()) else {
+            return Ok(None);
+        };
         let through = match through {
             _ if key.as_ref() != Some(&next.key) => None,
-            None => self.newest_record(&next.key).await?,
+            None => self.last_record(&KeyRange::single(&next.key)).await?,
             through => through,
         };
-        Ok(Some(Part::Objects(ObjectsPlace { start: Some(next), through })))
+        Ok(Some(Part::Objects(ObjectsPlace { start: Some(next), through, last })))
     }
 
     /// None also where its record is damaged, which the first part has told.
@@ -163,8 +171,8 @@ impl Checking<'_> {
         }
     }
 
-    async fn newest_record(&self, key: &Key) -> Result<Option<Bytes>, ReadError> {
-        let span = self.space.object_span(&KeyRange::single(key));
+    async fn last_record(&self, range: &KeyRange) -> Result<Option<Bytes>, ReadError> {
+        let span = self.space.object_span(range);
         let span = KeySpan { start: span.start, end: Some(span.end) };
         Ok(self.snapshot.first(span, Direction::Backward, false).await?.map(|(record, _)| record))
     }

@@ -41,6 +41,9 @@ pub(crate) struct State {
     pub(crate) segments: BTreeMap<u32, Segment>,
     /// Segments whose records were partly copied to others, and that still exist: a deletion must cover them.
     pub(crate) partly_copied: std::collections::BTreeSet<u32>,
+    /// How many bytes were dead when no segment was worth rewriting, unless one was rewritten since: deletions that are needed count
+    /// as dead too, and to look again after each commit would cost much.
+    dead_in_vain: u64,
     /// Bytes written to the segments that exist, and of live records in them.
     total_bytes: u64,
     live_bytes: u64,
@@ -143,6 +146,7 @@ impl State {
             live_bytes: segments.values().map(|segment| segment.live).sum(),
             segments,
             partly_copied: Default::default(),
+            dead_in_vain: 0,
             retired: 0,
             room: 0,
             closed: None,
@@ -321,6 +325,7 @@ impl State {
     /// Notes that nothing of a segment is needed, but by the snapshots that show less than the frame `seq`.
     pub(crate) fn retire(&mut self, id: u32, seq: u64) {
         self.partly_copied.remove(&id);
+        self.dead_in_vain = 0;
         if let Some(segment) = self.segments.get_mut(&id) {
             segment.retired = Some(seq);
             self.retired += 1;
@@ -334,12 +339,21 @@ impl State {
         self.segments.iter().filter(|(_, segment)| segment.retired.is_none()).map(|(&id, _)| id).collect()
     }
 
+    /// Notes that what is dead now is not worth rewriting.
+    pub(crate) fn found_nothing_to_rewrite(&mut self) {
+        self.dead_in_vain = self.total_bytes.saturating_sub(self.live_bytes);
+    }
+
     /// Whether so much is dead that segments should be rewritten: the files are to stay within one and a half
     /// times what is live, and two segments. In the last fifth below a quota, within what is worth rewriting at all.
     pub(crate) fn wants_reclaim(&self, config: &Config) -> bool {
         let dead_bytes = self.total_bytes.saturating_sub(self.live_bytes);
         match config.quota_bytes.is_some_and(|quota| self.total_bytes > quota / 5 * 4) {
-            true => dead_bytes > self.live_bytes / 8 + config.segment_bytes,
+            true => {
+                dead_bytes
+                    > (self.live_bytes / 8 + config.segment_bytes)
+                        .max(self.dead_in_vain + config.segment_bytes / 4)
+            }
             false => dead_bytes > self.live_bytes / 2 + 2 * config.segment_bytes,
         }
     }

@@ -20,6 +20,7 @@ use crate::observe::HotPrefixes;
 use crate::peer::Peers;
 use crate::peer::caller::OnBehalf;
 use crate::permissions::{Access, Permissions};
+use crate::rpc::defragment::Defragmentations;
 use crate::trace::Traces;
 
 /// What every service works with; shared by all of them and by all connections.
@@ -47,8 +48,7 @@ pub(crate) struct Backend {
     pub(crate) snapshots: Arc<Semaphore>,
     /// And for each check.
     pub(crate) checks: Arc<Semaphore>,
-    /// Held by the defragmentation that is under way.
-    pub(crate) defragmenting: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) defragmentations: Defragmentations,
     /// Given when the server stops serving, before connections are drained.
     pub(crate) stopping: Shutdown,
     /// Every call holds the backend: what has to go on until the last one is answered hears of it when this is dropped.

@@ -4,7 +4,7 @@ pub(crate) mod answer;
 pub(crate) mod auth;
 pub(crate) mod check;
 pub(crate) mod cluster;
-mod defragment;
+pub(crate) mod defragment;
 pub(crate) mod hash;
 pub(crate) mod kv;
 pub(crate) mod lease;

@@ -19,6 +19,7 @@ use crate::observe::HotPrefixes;
 use crate::peer::{Departure, Fleet, Peers};
 use crate::permissions::Permissions;
 use crate::rpc::check::CHECKS_MAX;
+use crate::rpc::defragment::Defragmentations;
 use crate::rpc::snapshot::SNAPSHOTS_MAX;
 use crate::scrub::Scrubber;
 use crate::trace::{Traces, Tracing};
@@ -134,7 +135,7 @@ impl Server {
             supervisor: supervisor.clone(),
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
-            defragmenting: Arc::default(),
+            defragmentations: Defragmentations::default(),
             stopping: Shutdown::new(),
             _drained: drained.begin_on_drop(),
         });

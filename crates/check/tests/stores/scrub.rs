@@ -59,9 +59,10 @@ async fn a_pass_gets_past_a_key_that_is_written_faster_than_it_is_read() {
     machine.put("later", "", LeaseId::NONE).await;
     let (mut scrub, mut told) = (Scrub::default(), Told::default());
     for parts in 0.. {
-        assert!(parts < 200);
-        for _ in 0..3 {
+        assert!(parts < 999);
+        for number in 0..3 {
             machine.put("hot", "", LeaseId::NONE).await;
+            machine.put(&format!("queue/{parts:03}/{number}"), "", LeaseId::NONE).await;
         }
         if part(&mut scrub, machine.engine.as_ref(), TINY_BYTES, &mut told).await.ends_pass {
             break;

@@ -55,6 +55,7 @@ impl Upkeep {
                 return;
             }
             let Some(victim) = self.worst(u32::MAX).or_else(|| self.keeps_deletions(u32::MAX)) else {
+                self.shared.state.write().found_nothing_to_rewrite();
                 return;
             };
             if let Err(failure) = self.rewrite(victim) {

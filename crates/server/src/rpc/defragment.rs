@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::TaskKind;
 use engine::Engine;
 use partition::{ReadFailure, Store};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, Semaphore, oneshot};
 use tonic::Status;
 use tracing::{info, warn};
 
@@ -14,13 +14,29 @@ use crate::backend::Backend;
 use crate::error::EtcdError;
 use crate::failure;
 
+/// One is carried out, and one waits for that. Who comes third waits with its call: the second has not begun, and will do its work too.
+const DEFRAGMENTATIONS_MAX: usize = 2;
+
+/// Those that are not over.
+pub(crate) struct Defragmentations {
+    places: Arc<Semaphore>,
+    turn: Mutex<()>,
+}
+
+impl Default for Defragmentations {
+    fn default() -> Defragmentations {
+        Defragmentations { places: Arc::new(Semaphore::new(DEFRAGMENTATIONS_MAX)), turn: Mutex::default() }
+    }
+}
+
 /// Waits for the defragmentation that is under way, if there is one, and then for one of its own.
 pub(super) async fn run(backend: &Arc<Backend>) -> Result<(), Status> {
-    let turn = backend.defragmenting.clone().lock_owned().await;
+    let place = backend.defragmentations.places.clone().acquire_owned().await;
     let (answer, answered) = oneshot::channel();
     let own = backend.clone();
     backend.supervisor.spawn("defragmentation", TaskKind::Request, async move {
-        let Backend { store, engine, clock, metrics, stopping, .. } = own.as_ref();
+        let Backend { store, engine, clock, metrics, stopping, defragmentations, .. } = own.as_ref();
+        let turn = defragmentations.turn.lock().await;
         info!("giving space back");
         let (metrics, begun) = (&metrics.maintenance, clock.now());
         metrics.defragmenting.inc();
@@ -31,7 +47,7 @@ pub(super) async fn run(backend: &Arc<Backend>) -> Result<(), Status> {
             Ok(Err(error)) => warn!(%error, "not all space was given back"),
             Err(_) => {}
         }
-        drop(turn);
+        drop((turn, place));
         if let Ok(given) = given {
             // Its client may have gone.
             let _ = answer.send(given);

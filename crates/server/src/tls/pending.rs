@@ -13,7 +13,7 @@ use crate::clients::whose;
 /// need; each can hold some 64 KiB.
 const HANDSHAKES_MAX: usize = 1024;
 /// Addresses with no more than these count alike: else many with one silent handshake each would push out an honest client that makes two.
-const FEW_HANDSHAKES: usize = 64;
+const FEW_HANDSHAKES: usize = 4;
 
 /// The handshakes under way. When there are too many, the oldest of the address that has most is given up: a client
 /// that says nothing loses its place, one that talks has long been through, and one that floods takes only its own.
