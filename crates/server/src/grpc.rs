@@ -88,14 +88,16 @@ impl Grpc {
             Err(status) => {
                 let refusal = refuse(counted, metrics, status);
                 let place = client.filter(|_| is_direct(path)).and_then(|caller| caller.begin_discard());
-                let unread =
-                    place.map(|place| discard(request.into_body(), message_bytes_max).map(|()| place));
+                let unread = place.map(|place| {
+                    discard(request.into_body(), message_bytes_max, clock.clone()).map(|()| place)
+                });
                 return OptionFuture::from(unread).map(|_| refusal).boxed().left_future();
             }
         };
         let received = metrics.grpc.received_bytes.clone();
+        let of_client = call.clone().map(|call| (call, clock.clone()));
         let request =
-            read_along(request, |body| RequestBody::new(body, message_bytes_max, received, call.clone()));
+            read_along(request, |body| RequestBody::new(body, message_bytes_max, received, of_client));
         let change = method.is_change.then(|| metrics.change_begun());
         let answer = move |response: Response<Body>| {
             if let Some(change) = change {

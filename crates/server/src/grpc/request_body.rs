@@ -1,8 +1,11 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use base::Clock;
 use bytes::{Buf, Bytes};
+use futures_util::future::{BoxFuture, FutureExt};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use prometheus_client::metrics::counter::Counter;
@@ -11,6 +14,9 @@ use tonic::Status;
 
 use crate::clients::Call;
 
+/// How long a refusal waits for the end of the message that it refuses: the largest usual one takes less on any network of a cluster.
+const DISCARD_TIME_MAX: Duration = Duration::from_secs(1);
+
 /// The body of a gRPC request that reads along: it counts messages and refuses one that is too large at its first
 /// bytes, with the code and the text of Go's gRPC.
 pub(crate) struct RequestBody<B> {
@@ -18,7 +24,7 @@ pub(crate) struct RequestBody<B> {
     message_bytes_max: usize,
     received: Counter,
     /// Whose memory the messages take; nobody's in a call that no connection makes.
-    call: Option<Arc<Call>>,
+    call: Option<(Arc<Call>, Arc<dyn Clock>)>,
     /// The bytes of a prefix so far; complete at [`PREFIX_BYTES`].
     prefix: [u8; PREFIX_BYTES],
     prefix_len: usize,
@@ -27,8 +33,8 @@ pub(crate) struct RequestBody<B> {
     /// Whether only one message may come.
     is_single: bool,
     has_message: bool,
-    /// Why there is no room for the one message, which is read to its end all the same: see [`discard`].
-    no_room: Option<Status>,
+    /// Why there is no room for the one message, which is read to its end all the same (see [`discard`]), and until when.
+    no_room: Option<Box<(Status, BoxFuture<'static, ()>)>>,
 }
 
 impl<B> RequestBody<B> {
@@ -36,7 +42,7 @@ impl<B> RequestBody<B> {
         body: B,
         message_bytes_max: usize,
         received: Counter,
-        call: Option<Arc<Call>>,
+        call: Option<(Arc<Call>, Arc<dyn Clock>)>,
     ) -> RequestBody<B> {
         RequestBody {
             body,
@@ -90,9 +96,13 @@ impl<B> RequestBody<B> {
             let text = format!("grpc: received message larger than max ({length} vs. {max})");
             return Err(Status::resource_exhausted(text));
         }
-        match self.call.as_ref().map_or(Ok(()), |call| call.receive(length)) {
-            Err(no_room) if self.is_single => self.no_room = Some(no_room),
-            received => received?,
+        if let Some((call, clock)) = &self.call
+            && let Err(no_room) = call.receive(length)
+        {
+            if !self.is_single {
+                return Err(no_room);
+            }
+            self.no_room = Some(Box::new((no_room, discard_is_late(clock.clone()).boxed())));
         }
         self.received.inc_by(length as u64);
         self.prefix_len = 0;
@@ -115,10 +125,14 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         loop {
-            let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            let is_late =
+                self.no_room.as_mut().is_some_and(|no_room| no_room.1.poll_unpin(context).is_ready());
+            let polled =
+                if is_late { Poll::Ready(None) } else { Pin::new(&mut self.body).poll_frame(context) };
+            let frame = match ready!(polled) {
                 Some(Ok(frame)) => frame,
                 Some(Err(error)) => return Poll::Ready(Some(Err(Status::from_error(error.into())))),
-                None => return Poll::Ready(self.no_room.take().map(Err)),
+                None => return Poll::Ready(self.no_room.take().map(|no_room| Err(no_room.0))),
             };
             let read = frame.data_ref().map_or(Ok(()), |data| self.read_along(data));
             if read.is_err() || self.no_room.is_none() {
@@ -138,13 +152,21 @@ where
 
 /// Reads the one message of a call that is refused, and keeps nothing of it. HTTP/2 takes each frame that comes for a call that is
 /// over for the client's mistake, and after 1,024 ends the connection: with the client's watches, and the writes that were taken.
-pub(crate) async fn discard<B>(body: B, message_bytes_max: usize)
+pub(crate) async fn discard<B>(body: B, message_bytes_max: usize, clock: Arc<dyn Clock>)
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<tonic::codegen::StdError>,
 {
     let mut body = RequestBody::new(body, message_bytes_max, Counter::default(), None).of_one_message();
-    while let Some(Ok(_)) = body.frame().await {}
+    tokio::select! {
+        biased;
+        () = async { while let Some(Ok(_)) = body.frame().await {} } => {}
+        () = discard_is_late(clock) => {}
+    }
+}
+
+async fn discard_is_late(clock: Arc<dyn Clock>) {
+    clock.sleep_until(clock.now() + DISCARD_TIME_MAX).await;
 }
 
 #[cfg(test)]

@@ -194,11 +194,19 @@ async fn begin_puts(server: &TestServer, count: usize) -> TcpStream {
 }
 
 #[tokio::test]
-async fn only_so_many_refusals_wait_for_the_end_of_their_calls() {
+async fn only_so_many_refusals_wait_for_the_end_of_their_calls_and_not_for_long() {
     const WAIT: usize = 4096;
     let server = TestServer::start_with(limited(|limits| limits.calls_per_client_max = 1)).await;
     let mut client = begin_puts(&server, 1 + WAIT + 10).await;
     tokio::time::timeout(PATIENCE, frames(&mut client, HEADERS, 10)).await.unwrap();
+    let time_passes = eventually(async || {
+        server.clock.advance(Duration::from_millis(100));
+        None::<()>
+    });
+    tokio::select! {
+        () = frames(&mut client, HEADERS, WAIT) => {}
+        () = time_passes => {}
+    }
     drop(client);
     server.stop().await;
 }
