@@ -162,6 +162,11 @@ spec:
     - port: metrics
       path: /metrics
       interval: 15s
+      # The alerts take a job for one store, and releases in several namespaces may have one name.
+      relabelings:
+        - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_service_name]
+          separator: /
+          targetLabel: job
 ---
 # For clients that want one address. A connection stays with one server: give a client that can take them all endpoints,
 # one for each server, by their names under the service below.
