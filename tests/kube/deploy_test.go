@@ -51,7 +51,18 @@ spec:
                 type: array
                 items:
                   type: object
-                  properties: {port: {type: string}, path: {type: string}, interval: {type: string}}
+                  properties:
+                    port: {type: string}
+                    path: {type: string}
+                    interval: {type: string}
+                    relabelings:
+                      type: array
+                      items:
+                        type: object
+                        properties:
+                          sourceLabels: {type: array, items: {type: string}}
+                          separator: {type: string}
+                          targetLabel: {type: string}
 `
 
 // manifestsPassTheServersDryRun: every object that the chart renders is one that the API server would take, without a
