@@ -178,6 +178,14 @@ impl KeyRange {
     }
 }
 
+/// The first key behind all with a prefix, as etcd's clients compute it; none when there is no end.
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    let mut end = prefix.get(..=last)?.to_vec();
+    *end.last_mut()? += 1;
+    Some(end)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

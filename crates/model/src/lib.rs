@@ -14,7 +14,7 @@ mod revision;
 mod txn;
 
 pub use event::{Event, EventBatch};
-pub use key::{EmptyKey, Key, KeyRange, RangeEnd};
+pub use key::{EmptyKey, Key, KeyRange, RangeEnd, prefix_end};
 pub use lease::{LeaseId, LeaseTtl};
 pub use object::{Change, ChangeKind, KeyMeta};
 pub use revision::Revision;

@@ -1,7 +1,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use model::{Key, KeyRange, RangeEnd};
+use model::{Key, KeyRange, RangeEnd, prefix_end};
 use toml::{Table, Value};
 
 use super::access::Access;
@@ -79,7 +79,7 @@ impl Keys {
         prefixes.sort_unstable();
         let mut ranges: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
         for prefix in prefixes {
-            let end = end_of(prefix);
+            let end = prefix_end(prefix);
             match ranges.last_mut() {
                 // Sorted, so that it begins within the last, or right behind it, or further on.
                 Some((_, last)) if last.as_deref().is_none_or(|last| prefix <= last) => {
@@ -126,14 +126,6 @@ impl Keys {
     pub(super) fn are_none(&self) -> bool {
         self.0.is_empty()
     }
-}
-
-/// The first key behind all with a prefix; none when there is no end.
-fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
-    let mut end = prefix.get(..=last)?.to_vec();
-    *end.last_mut()? += 1;
-    Some(end)
 }
 
 #[cfg(test)]

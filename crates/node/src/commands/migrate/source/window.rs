@@ -5,6 +5,7 @@
 //! suggest. Any end is right: a page that is not full only says that there is nothing more before it.
 
 use bytes::Bytes;
+use model::prefix_end;
 
 /// An end has so many bytes at most, so that it takes at most as many requests to get out of a part without keys.
 const END_BYTES_MAX: usize = 256;
@@ -20,19 +21,13 @@ pub(super) fn after_full(start: &[u8], last: &[u8]) -> Option<Bytes> {
     });
     match further {
         Some(byte) => Some([prefix, &[byte]].concat().into()),
-        None => behind(prefix),
+        None => prefix_end(prefix).map(Bytes::from),
     }
 }
 
 /// The next end, when all before this one is read: that of the keys which share one byte less with it.
 pub(super) fn wider(end: &[u8]) -> Option<Bytes> {
-    behind(end.split_last()?.1)
-}
-
-/// The first key behind all with a prefix.
-fn behind(prefix: &[u8]) -> Option<Bytes> {
-    let (last, before) = prefix.get(..=prefix.iter().rposition(|byte| *byte != u8::MAX)?)?.split_last()?;
-    Some([before, &[last + 1]].concat().into())
+    prefix_end(end.split_last()?.1).map(Bytes::from)
 }
 
 #[cfg(test)]
