@@ -43,6 +43,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+const PUTS_BEGUN: &str =
+    r#"grpc_server_started_total{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put"}"#;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_is_written_through_one_is_read_through_another_at_once() {
     let cluster = Cluster::start();
@@ -447,9 +450,7 @@ async fn calls_that_never_come_whole_hold_up_nobody_else() {
         })
         .collect();
     let first = tokio::task::spawn(calls.into_future());
-    let puts =
-        r#"grpc_server_started_total{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put"}"#;
-    while follower.metric(puts) != Some(CALLS) {
+    while follower.metric(PUTS_BEGUN) != Some(CALLS) {
         pause().await;
     }
     put(&follower.connect().await, "k", "1").await.unwrap();
@@ -487,6 +488,32 @@ async fn a_leader_that_stops_keeps_the_lead_for_what_it_has_begun() {
     panic!("it was begun, and given up each time: {given_up:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_replaced_while_it_stops_has_not_failed() {
+    let cluster = Cluster::start();
+    let [mut leader, other] = members_with(&cluster, ["a", "b"], &["--leader-lease=1s"]).await;
+    let mut client = Grpc::new(leader.connect().await);
+    let (send, late) = tokio::sync::oneshot::channel();
+    let writing = tokio::task::spawn(async move {
+        client.ready().await.unwrap();
+        let message = Request::new(futures_util::stream::once(async { late.await.unwrap() }));
+        let codec = ProstCodec::<PutRequest, PutResponse>::default();
+        client.client_streaming(message, "/etcdserverpb.KV/Put".parse().unwrap(), codec).await
+    });
+    while leader.metric(PUTS_BEGUN) != Some(1) {
+        pause().await;
+    }
+    leader.program.signal(Signal::TERM);
+    while !other.leads().await {
+        pause().await;
+    }
+    // On a slow machine it has given the call up by now.
+    let _ = send.send(PutRequest { key: "k".into(), ..PutRequest::default() });
+    drop(writing.await.unwrap());
+    let (code, log) = leader.program.wait();
+    assert_eq!(code, Some(0), "{log}");
+}
+
 /// Asks a leader to stop while it writes for longer than others wait for one that is silent: the error of what it did not do.
 async fn stop_while_it_writes(cluster: &Cluster) -> Result<(), Status> {
     let lease = ["--leader-lease=1s"];
@@ -500,9 +527,7 @@ async fn stop_while_it_writes(cluster: &Cluster) -> Result<(), Status> {
     let region = cluster.region_of_keys();
     cluster.admin(&format!("/inject?method=KvPrewrite&kind=delay&ms=1800&region={region}"));
     let writing = tokio::task::spawn(async move { put(&channel, "0", "slow").await });
-    let puts =
-        r#"grpc_server_started_total{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put"}"#;
-    while leader.metric(puts) != Some(2) && !writing.is_finished() {
+    while leader.metric(PUTS_BEGUN) != Some(2) && !writing.is_finished() {
         pause().await;
     }
     leader.program.signal(Signal::TERM);

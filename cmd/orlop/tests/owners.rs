@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Clock, SystemClock};
-use clients::{free_address, get, http, pause, put, try_get, watch_range, went_on};
+use clients::{free_address, get, http, pause, put, try_get, wanting_a_leader, watch_range, went_on};
 use cluster::Cluster;
 use futures_util::FutureExt;
 use members::{Member, PATIENT, members_with};
@@ -33,7 +33,7 @@ use proto::etcdserverpb::{
 };
 use proxy::Proxy;
 use rustix::process::Signal;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 use writers::{Written, all_events, check, never, unknown, writers};
 
 /// Keys below `/b`, from there to `/c`, and so on.
@@ -472,13 +472,6 @@ async fn whom_the_leader_does_not_reach_owns_nothing() {
     }
     proxy.heal(1);
     owns(&[&leader, &owner], &[3, 3]).await;
-}
-
-/// A request as kube-apiserver sends it: it is to fail where nobody leads.
-fn wanting_a_leader<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
-    request
 }
 
 #[tokio::test(flavor = "multi_thread")]

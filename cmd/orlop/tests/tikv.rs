@@ -11,6 +11,7 @@ mod program;
 
 use clients::{connect, events_until, free_address, get, http, pause, put, try_get, watch, watched};
 use cluster::Cluster;
+use engine::{Batch, Direction, Engine, KeySpan};
 use program::{Program, output, text};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -39,6 +40,29 @@ async fn serve(cluster: &Cluster) -> (Program, Channel) {
 async fn ready(address: &str) {
     while http(address, "/readyz").0 != 200 {
         pause().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_prefix_that_a_newer_format_uses_is_refused_and_left_as_it_is() {
+    let cluster = Cluster::start();
+    let value = |flag: String| flag.split_once('=').unwrap().1.to_owned();
+    let config = engine_tikv::Config::new(vec![value(cluster.endpoints())]);
+    let engine = engine_tikv::TikvEngine::connect(config).await.unwrap();
+    let space = layout::KeySpace::new(&value(cluster.prefix())).unwrap();
+    let identity = space.encode_identity(layout::meta::Identity { format: 4_000_000, cluster_id: 7 });
+    let mut batch = Batch::new();
+    batch.put(space.identity_key(), identity);
+    engine.commit(batch).await.unwrap();
+    let arguments = [FREE_PORT, FREE_PEER_PORT, "--engine=tikv", &cluster.endpoints(), &cluster.prefix()];
+    let (code, log) = Program::start(&arguments).wait();
+    assert!(code == Some(1) && log.contains("format 4000000") && log.contains("use a newer orlop"), "{log}");
+    let all = space.all_records();
+    let (span, snapshot) =
+        (KeySpan { start: all.start, end: Some(all.end) }, engine.snapshot().await.unwrap());
+    for direction in [Direction::Forward, Direction::Backward] {
+        let (key, _) = snapshot.first(span.clone(), direction, false).await.unwrap().unwrap();
+        assert_eq!(key, space.identity_key(), "nothing was written");
     }
 }
 

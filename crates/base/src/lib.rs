@@ -15,6 +15,8 @@ mod trace;
 pub use clock::{Clock, ManualClock, SystemClock, time_of_day};
 pub use others_first::OthersFirst;
 pub use outbox::{Connected, Outbox, outbox};
+#[cfg(feature = "planted-by-environment")]
+pub use planted::is_found_by;
 #[cfg(feature = "planted")]
 pub use planted::{Planted, plant};
 pub use planted::{PlantedBug, is_planted};

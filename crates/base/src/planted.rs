@@ -45,11 +45,31 @@ pub enum PlantedBug {
     SplitUnsorted,
     /// The engine answers with the time of the process's own machine instead of the one that all processes share.
     ClockOfItsOwn,
+    /// R8: TiKV is told to forget old transactions whose locks are still there.
+    CollectsOverLocks,
+    /// R8: a snapshot is read however old it is.
+    SnapshotOfAnyAge,
+    /// R9: a transaction without a clear answer is rolled back, though its commit request may have left.
+    RollbackAfterCommit,
+    /// R15: a transaction is told what it has seen of a batch that fails.
+    ToldOfFailedBatch,
+    /// R18: the revision of a batch that fails is shown, and given out again.
+    FailedRevisionShown,
+    /// R19: a takeover leaves the locks of the dead where they are.
+    TakeoverUnsettled,
+    /// R20: a leader goes on however few it hears.
+    LeadsAlone,
+    /// R26: founding a store does not look whether somebody has.
+    FounderOverwrites,
+    /// R27: a call that may have reached another server is sent again.
+    SentAgain,
+    /// R28: a server says that a revision is in the future without having asked the leader.
+    FutureUnasked,
 }
 
 impl PlantedBug {
-    /// Every bug.
-    pub const ALL: [PlantedBug; 19] = [
+    /// The bugs that are searched for with seeds and faults.
+    pub const SEARCHED: [PlantedBug; 19] = [
         PlantedBug::AckBeforeFsync,
         PlantedBug::ProgressBeforeEvent,
         PlantedBug::SkippedSlot,
@@ -69,6 +89,20 @@ impl PlantedBug {
         PlantedBug::SplitUnsorted,
         PlantedBug::ReclaimsBeforeParent,
         PlantedBug::ClockOfItsOwn,
+    ];
+
+    /// The rules of the protocol that no model has, taken out. Each has a test that fails then: see `is_found_by`.
+    pub const RULES: [PlantedBug; 10] = [
+        PlantedBug::CollectsOverLocks,
+        PlantedBug::SnapshotOfAnyAge,
+        PlantedBug::RollbackAfterCommit,
+        PlantedBug::ToldOfFailedBatch,
+        PlantedBug::FailedRevisionShown,
+        PlantedBug::TakeoverUnsettled,
+        PlantedBug::LeadsAlone,
+        PlantedBug::FounderOverwrites,
+        PlantedBug::SentAgain,
+        PlantedBug::FutureUnasked,
     ];
 
     /// What it is called where words are typed.
@@ -93,12 +127,22 @@ impl PlantedBug {
             PlantedBug::SplitUnsorted => "split-unsorted",
             PlantedBug::ReclaimsBeforeParent => "reclaims-before-parent",
             PlantedBug::ClockOfItsOwn => "clock-of-its-own",
+            PlantedBug::CollectsOverLocks => "collects-over-locks",
+            PlantedBug::SnapshotOfAnyAge => "snapshot-of-any-age",
+            PlantedBug::RollbackAfterCommit => "rollback-after-commit",
+            PlantedBug::ToldOfFailedBatch => "told-of-failed-batch",
+            PlantedBug::FailedRevisionShown => "failed-revision-shown",
+            PlantedBug::TakeoverUnsettled => "takeover-unsettled",
+            PlantedBug::LeadsAlone => "leads-alone",
+            PlantedBug::FounderOverwrites => "founder-overwrites",
+            PlantedBug::SentAgain => "sent-again",
+            PlantedBug::FutureUnasked => "future-unasked",
         }
     }
 
     /// The bug of this name.
     pub fn named(name: &str) -> Option<PlantedBug> {
-        PlantedBug::ALL.into_iter().find(|bug| bug.name() == name)
+        PlantedBug::SEARCHED.into_iter().chain(PlantedBug::RULES).find(|bug| bug.name() == name)
     }
 }
 
@@ -121,6 +165,22 @@ pub const fn is_planted(_bug: PlantedBug) -> bool {
 pub fn plant(bug: PlantedBug) -> Planted {
     here::BUG.set(Some(bug));
     Planted(())
+}
+
+/// Whether the test of this program that has this path fails with the bug, which a process of its own has.
+///
+/// # Errors
+///
+/// With what the process printed, when it has not run exactly that test.
+#[cfg(feature = "planted-by-environment")]
+pub fn is_found_by(bug: PlantedBug, test: &str) -> std::io::Result<bool> {
+    let mut command = std::process::Command::new(std::env::current_exe()?);
+    let output = command.args(["--exact", test]).env("PLANTED_BUG", bug.name()).output()?;
+    match String::from_utf8_lossy(&output.stdout) {
+        said if said.contains(" 0 passed; 1 failed") => Ok(true),
+        said if said.contains(" 1 passed; 0 failed") => Ok(false),
+        said => Err(std::io::Error::other(said)),
+    }
 }
 
 /// A planted bug; see [`plant`].

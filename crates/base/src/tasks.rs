@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
 use thiserror::Error;
+use tokio::task::AbortHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, error, info_span};
@@ -99,6 +100,8 @@ pub struct Supervisor {
     /// Who runs the tasks, unless it is tokio.
     spawn: Option<Arc<dyn Spawn>>,
     tracker: TaskTracker,
+    /// Of tokio's tasks, those that run, among some that have ended.
+    handles: Arc<Mutex<Vec<AbortHandle>>>,
     shutdown: Shutdown,
     failure: Arc<Mutex<Option<Failure>>>,
 }
@@ -143,12 +146,26 @@ impl Supervisor {
         }
         // What a task that panicked has left half done is its own: others learn of it from its failure.
         let work = AssertUnwindSafe(work).catch_unwind();
-        self.tracker.spawn(async move {
+        let task = self.tracker.spawn(async move {
             let ended = work.await.unwrap_or_else(|panic| Err(format!("it panicked: {}", said(&*panic))));
             if let Err(reason) = ended {
                 supervisor.ended(name, kind, reason);
             }
         });
+        let mut handles = self.handles.lock();
+        if handles.len() == handles.capacity() {
+            handles.retain(|handle| !handle.is_finished());
+            // So that a task costs the same however many there are.
+            let running = handles.len();
+            handles.reserve(running);
+        }
+        handles.push(task.abort_handle());
+    }
+
+    /// Ends the tasks that have not ended by themselves, wherever they are, and so frees what they hold.
+    pub fn abort(&self) {
+        let handles = std::mem::take(&mut *self.handles.lock());
+        handles.iter().for_each(AbortHandle::abort);
     }
 
     fn ended(&self, task: &'static str, kind: TaskKind, reason: String) {

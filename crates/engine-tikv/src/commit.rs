@@ -1,5 +1,6 @@
 //! One batch as one transaction, tried until its outcome is certain or the time is up.
 
+use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Write};
 use tikv_client::transaction::HeartbeatOption;
@@ -132,6 +133,9 @@ impl Shared {
     /// its way: so nothing is rolled back before the primary key says that it is not committed.
     async fn settle(&self, batch: &Batch, txn: &mut Transaction, cause: Cause) -> Outcome {
         let Some(primary) = primary(batch) else { return Outcome::Committed };
+        if is_planted(PlantedBug::RollbackAfterCommit) {
+            self.roll_back(txn).await;
+        }
         let start = txn.start_timestamp();
         let settled = self.settle_primary(primary.key(), &start).await;
         match (settled, primary) {

@@ -3,6 +3,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{KeySpan, ReadError};
 use tikv_client::{Timestamp, TimestampExt};
@@ -107,7 +108,9 @@ impl Shared {
         let safe_point = wanted.min(least.safe_point);
         let held_by = (least.safe_point < wanted).then_some(least.service);
         let everything = KeySpan { start: Bytes::new(), end: None };
-        self.clear_locks(&everything, &numbered(safe_point)).await?;
+        if !is_planted(PlantedBug::CollectsOverLocks) {
+            self.clear_locks(&everything, &numbered(safe_point)).await?;
+        }
         let moved = self.pd.move_safe_point(safe_point).await;
         let safe_point = moved.map_err(|error| unavailable(error.to_string()))?;
         info!(safe_point, held_by, "old versions can be forgotten");

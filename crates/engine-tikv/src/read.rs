@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::sync::atomic::Ordering;
 
+use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Direction, KeySpan, ReadError};
 use futures_util::future::try_join_all;
@@ -63,7 +64,7 @@ impl Shared {
         let now = self.timestamp().await.map_err(ReadError::Unavailable)?;
         self.hold_for_longer(&now).await?;
         let (age, age_max) = (age(at, &now), self.config.gc_lifetime / 2);
-        if age > age_max {
+        if age > age_max && !is_planted(PlantedBug::SnapshotOfAnyAge) {
             let reason = format!("the snapshot is {age:?} old, and can be read for {age_max:?}");
             return Err(ReadError::Unavailable(reason));
         }

@@ -16,3 +16,4 @@ mod left_locks;
 mod prefixed;
 mod reads;
 mod tls;
+mod without;

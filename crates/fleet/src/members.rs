@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use base::{PlantedBug, is_planted};
 use thiserror::Error;
 
 use crate::member::Member;
@@ -113,7 +114,7 @@ impl Members {
         let lived = |entry: &&Entry| entry.joined_at < lease_ago && entry.is_heard(lease_ago, self.lease);
         let lived: Vec<_> = self.entries.values().filter(lived).collect();
         let heard = lived.iter().filter(|entry| entry.is_heard(now, self.lease)).count();
-        2 * heard < lived.len()
+        2 * heard < lived.len() && !is_planted(PlantedBug::LeadsAlone)
     }
 
     /// Which of these members, who say that they do not reach this process, are not heard here either; if they are more than
@@ -276,6 +277,12 @@ mod tests {
         let later = LEASE * REMEMBERED_LEASES_MAX + secs(0.5);
         members.heard(member("one more", 1), later).unwrap();
         assert_eq!(members.entries.keys().collect::<Vec<_>>(), ["0", "one more"]);
+    }
+
+    #[test]
+    fn without_r20_a_leader_goes_on_alone() {
+        let test = "members::tests::a_leader_that_hears_from_fewer_than_half_for_a_lease_is_cut_off";
+        assert!(base::is_found_by(PlantedBug::LeadsAlone, test).unwrap());
     }
 
     #[test]

@@ -94,7 +94,12 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
                 *asked_at = Some(world.clock.now());
                 // Whoever connects from now on is told at once that nobody is there.
                 drop(sockets);
-                return Ok(drain(running.drain(), &mut signals).await?);
+                let Err(failure) = drain(running.drain(), &mut signals).await else { return Ok(()) };
+                // What it would have come back from is no failure of one that stops: another server may take over meanwhile.
+                return match comeback.decide(&failure, None, Duration::ZERO) {
+                    Return::After(_) => Ok(()),
+                    Return::Never => Err(failure.into()),
+                };
             }
         }
         let departure = running.departure();
@@ -116,14 +121,14 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
         };
         warn!(error = %failure, ?pause, "this server comes back as one that does not lead");
         tokio::select! {
-            () = world.clock.sleep_until(world.clock.now() + pause) => {}
+            () = alive_for(pause, "it is about to come back", &sockets, world) => {}
             signal = signals.next() => return stop_early(signal),
         }
     }
 }
 
 /// Builds a server. One that comes back waits for files that it cannot use at the moment: they were right before, and a server that
-/// runs goes on without them too. Meanwhile probes are answered where that needs no certificate, so that nobody restarts it.
+/// runs goes on without them too.
 async fn build(
     sockets: &Sockets,
     config: &Config,
@@ -134,13 +139,18 @@ async fn build(
         match App::build_on(sockets, config, world.clone(), comeback.stand_after()).await {
             Err(error) if !comeback.is_first() && is_of_files(&error) => {
                 warn!(%error, "this server cannot come back yet");
-                let listeners = sockets.in_the_clear().listeners(None, None);
-                let pause = world.clock.sleep_until(world.clock.now() + READ_AGAIN_AFTER);
-                while_waiting(&open_to_clients(&listeners), "its files cannot be used", pause).await;
+                alive_for(READ_AGAIN_AFTER, "its files cannot be used", sockets, world).await;
             }
             built => return built,
         }
     }
+}
+
+/// Waits. Meanwhile probes are answered where that needs no certificate, so that nobody restarts the server.
+async fn alive_for(pause: Duration, why: &'static str, sockets: &Sockets, world: &World) {
+    let listeners = sockets.in_the_clear().listeners(None, None);
+    let pause = world.clock.sleep_until(world.clock.now() + pause);
+    while_waiting(&open_to_clients(&listeners), why, pause).await;
 }
 
 /// Whether a server that has run before can be kept from it by files alone.

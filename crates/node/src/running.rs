@@ -33,7 +33,7 @@ impl Running {
     }
 
     /// Stops: no new requests, those under way are finished, streams end with `Unavailable`, the engine is closed.
-    /// What does not end in time is left behind, with a warning. Returns why the server had to stop, if nobody
+    /// What does not end in time is cut off, with a warning. Returns why the server had to stop, if nobody
     /// asked it to.
     pub async fn drain(self) -> Result<(), Failure> {
         self.supervisor.shutdown().begin();
@@ -43,6 +43,8 @@ impl Running {
         if tokio::time::timeout(CLOSE_TIME_MAX, self.engine.close()).await.is_err() {
             warn!(limit = ?CLOSE_TIME_MAX, "the engine did not close in time; what was acknowledged is on disk");
         }
+        // A server that comes back would have the store in memory twice.
+        self.supervisor.abort();
         match self.supervisor.failure() {
             Some(failure) => Err(failure),
             None => {
@@ -87,10 +89,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_does_not_end_is_left_behind_in_time() {
+    async fn what_does_not_end_is_cut_off_in_time_and_holds_nothing() {
         let running = running();
-        running.supervisor.spawn("hangs", TaskKind::Request, std::future::pending::<Result<(), String>>());
+        let (supervisor, held) = (running.supervisor.clone(), running.engine.clone());
+        let engine = Arc::downgrade(&held);
+        supervisor.spawn("hangs", TaskKind::Essential, async move {
+            let _held = held;
+            std::future::pending::<Result<(), String>>().await
+        });
         let drained = tokio::time::timeout(STOP_TIME_MAX, running.drain()).await;
         assert!(drained.expect("within the time").is_ok());
+        assert!(supervisor.drain(STOP_TIME_MAX).await && engine.upgrade().is_none());
     }
 }

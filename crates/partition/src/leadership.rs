@@ -12,6 +12,7 @@ use layout::KeySpace;
 use layout::log::{PartitionId, Slot};
 use parking_lot::Mutex;
 use thiserror::Error;
+use tokio::sync::watch;
 use tracing::warn;
 
 use crate::events::newest_slot_from;
@@ -77,6 +78,8 @@ struct Leased {
     /// How long the last record of the system partition took.
     record_took: Mutex<Duration>,
     outages: Outages,
+    /// Told whenever this process has read the end of the system partition's log, or has been answered when it wrote there.
+    reached: watch::Sender<()>,
 }
 
 impl Leased {
@@ -103,6 +106,7 @@ impl Leadership {
                 full_after: Mutex::new(None),
                 record_took: Mutex::default(),
                 outages: Outages::default(),
+                reached: watch::Sender::default(),
             })
         });
         Leadership { leased }
@@ -145,10 +149,24 @@ impl Leadership {
             *until = (*until).max(Some(begun + leased.lease.length));
             *leased.full_after.lock() = None;
         }
+        self.note_reached();
+    }
+
+    /// This process has just seen who leads, in the log.
+    pub(crate) fn note_reached(&self) {
+        if let Some(leased) = &self.leased {
+            leased.reached.send_replace(());
+        }
+    }
+
+    /// Changes with each [`Leadership::note_reached`]; closed where there are no other processes.
+    pub(crate) fn reached(&self) -> watch::Receiver<()> {
+        self.leased.as_ref().map_or_else(|| watch::channel(()).1, |leased| leased.reached.subscribe())
     }
 
     /// The engine has no space for a record of the system partition after `last`, which this process has written.
     pub(crate) fn note_no_space(&self, last: Slot, error: &str) {
+        self.note_reached();
         if let Some(leased) = &self.leased
             && leased.full_after.lock().replace(last).is_none()
         {

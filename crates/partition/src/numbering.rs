@@ -173,6 +173,9 @@ impl Numbering {
 
     /// The batch certainly never becomes durable, or has changed nothing.
     pub(crate) fn came_to_nothing(&self, numbers: Numbers) {
+        if is_planted(PlantedBug::FailedRevisionShown) {
+            self.shared.raise_newest(numbers.last);
+        }
         let mut state = self.numbers.lock();
         if state.last == numbers.last {
             state.last = numbers.first.previous();

@@ -7,7 +7,7 @@ mod takeover;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Clock, Random, Supervisor};
+use base::{Clock, PlantedBug, Random, Supervisor, is_planted};
 use engine::{Batch, CommitError, Engine, KeySpan, Snapshot};
 use layout::log::{Body, Epoch, Incarnation, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
@@ -309,6 +309,9 @@ impl Opening {
     /// Ends what other processes have begun and not ended in `spans`, dead or alive: the lock on the next slot of a log
     /// would hold up even looking for its end.
     async fn settle(&self, spans: impl IntoIterator<Item = Span>) -> Result<(), ReadFailure> {
+        if is_planted(PlantedBug::TakeoverUnsettled) {
+            return Ok(());
+        }
         let spans = spans.into_iter().map(|Span { start, end }| KeySpan { start, end: Some(end) });
         Ok(self.world.engine.settle(&spans.collect::<Vec<_>>()).await?)
     }
@@ -400,6 +403,13 @@ impl Opening {
             };
             let value = space.encode_log(&key, &founded);
             batch.insert(key, value);
+        }
+        if is_planted(PlantedBug::FounderOverwrites) {
+            for write in &mut batch.writes {
+                if let engine::Write::Insert(key, value) = write {
+                    *write = engine::Write::Put(key.clone(), value.clone());
+                }
+            }
         }
         match self.world.engine.commit(batch).await {
             Ok(()) | Err(CommitError::Conflict { .. } | CommitError::Undetermined(_)) => {}

@@ -12,7 +12,7 @@ mod reach;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use base::{Failure, OthersFirst};
+use base::{Failure, OthersFirst, PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{BatchClass, Write};
 use layout::KeySpace;
@@ -115,6 +115,9 @@ impl Done {
     /// Gives this answer instead.
     pub(crate) fn fail(self, failure: &TxnFailure) {
         match self {
+            Done::Txn { reply, answer: Err(seen), .. } if is_planted(PlantedBug::ToldOfFailedBatch) => {
+                reply.answer(Err(seen));
+            }
             Done::Txn { reply, .. } => reply.answer(Err(failure.clone())),
             Done::Detached { reply, .. } => reply.answer(Err(failure.clone())),
         }

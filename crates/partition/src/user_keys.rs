@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin as BoxedPin;
 use std::sync::Arc;
 
-use base::Clock;
+use base::{Clock, PlantedBug, is_planted};
 use bytes::Bytes;
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
@@ -253,7 +253,11 @@ impl UserKeys {
     /// here yet is asked of the leader.
     pub async fn serializable_view(&self, at: ReadRevision) -> Result<View, ReadFailure> {
         match self.open(at).await {
-            Err(ReadFailure::FutureRevision) if !self.role.leads() => Box::pin(self.view(at)).await,
+            Err(ReadFailure::FutureRevision)
+                if !self.role.leads() && !is_planted(PlantedBug::FutureUnasked) =>
+            {
+                Box::pin(self.view(at)).await
+            }
             known => known,
         }
     }
@@ -339,6 +343,12 @@ impl UserKeys {
             self.shared.free_replaced(partition, compacted).await?;
         }
         Ok(())
+    }
+
+    /// Changes several times in a lease, as long as this process reaches the log that says who leads. Without that another one may
+    /// lead, and write, and nothing here shows it.
+    pub fn log_reached(&self) -> watch::Receiver<()> {
+        self.leadership.reached()
     }
 
     /// The published revision, as it moves.

@@ -45,6 +45,7 @@ pub use balance::SplitAbove;
 use feed::Feeds;
 use owners::Owners;
 use packed::Packing;
+pub(crate) use standing::Leaderless;
 use standing::{Route, Standing};
 
 /// How long a server that stops looks for a leader, for the calls that are still under way: another one that was asked to
@@ -89,7 +90,7 @@ pub(crate) struct Peers {
     pub(crate) cluster_id: u64,
     pub(crate) standing: Standing,
     /// Whether nobody has led for long, as far as this process knows.
-    leaderless: watch::Receiver<bool>,
+    leaderless: watch::Receiver<Leaderless>,
     pub(crate) leader: watch::Receiver<Option<Leader>>,
     /// Who lives; kept while this process leads.
     pub(crate) members: Mutex<Members>,
@@ -192,11 +193,13 @@ impl Peers {
             supervisor.spawn("owning", TaskKind::Essential, forever(owning.run(shutdown.clone())));
         }
 
-        let (sender, leaderless) = watch::channel(false);
+        let (sender, leaderless) = watch::channel(Leaderless::default());
+        let blindness =
+            standing.clone().look_for_blindness(fleet.leader_lease, store.keys.log_reached(), sender.clone());
         let silence = standing.clone().look_for_silence(fleet.leader_lease, held_up, sender);
         let shut = shutdown.clone();
         let silence = async move {
-            let _ = shut.or(silence).await;
+            let _ = shut.or(async { tokio::join!(silence, blindness) }).await;
         };
         supervisor.spawn("leaderless", TaskKind::Essential, forever(silence));
 
@@ -237,6 +240,7 @@ impl Peers {
     /// The member id of whoever leads; `None` while nobody is known to, or none is reached.
     pub(crate) fn leader_id(&self) -> Option<u64> {
         let is_reached = self.standing.leads_here() || self.standing.link.connection().is_some();
+        let is_reached = is_reached && !self.leaderless.borrow().is_so();
         let leader = self.leader.borrow();
         let name = leader.as_ref().map(|leader| leader.name.as_str()).filter(|_| is_reached)?;
         Some(fleet::member_id(self.cluster_id, name))
@@ -250,7 +254,7 @@ impl Peers {
     }
 
     /// Whether nobody has led for long, as far as this process knows; as it changes.
-    pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
+    pub(crate) fn leaderless(&self) -> watch::Receiver<Leaderless> {
         self.leaderless.clone()
     }
 

@@ -55,7 +55,7 @@ impl Watch for WatchService {
         // kube-apiserver's watches say so: on a server that is cut off they would miss what happens.
         let wants_leader = request.metadata().get(HAS_LEADER).is_some_and(|said| said == "true");
         let leaderless = self.backend.peers.as_ref().filter(|_| wants_leader).map(|peers| peers.leaderless());
-        if leaderless.as_ref().is_some_and(|leaderless| *leaderless.borrow()) {
+        if leaderless.as_ref().is_some_and(|leaderless| leaderless.borrow().is_so()) {
             return Err(EtcdError::NoLeader.into());
         }
         let permits = Permits::new(self.backend.clone(), request.extensions().clone());

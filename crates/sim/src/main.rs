@@ -59,7 +59,7 @@ fn bug(name: &str) -> Result<PlantedBug, String> {
 
 /// Every bug that it can find.
 fn bugs() -> impl Iterator<Item = PlantedBug> {
-    PlantedBug::ALL.into_iter().filter(|&bug| bug != PlantedBug::AckBeforeFsync)
+    PlantedBug::SEARCHED.into_iter().filter(|&bug| bug != PlantedBug::AckBeforeFsync)
 }
 
 fn main() -> ExitCode {

@@ -168,3 +168,10 @@ pub fn went_on(what: &str, since: Duration) {
     writeln!(std::io::stdout().lock(), "fail-over: {what} after {took:.2?} ({test})").unwrap();
     assert!(took < TAKEOVER_DEADLINE, "{what} only after {took:?}");
 }
+
+/// A request as kube-apiserver sends it: it is to fail where nobody leads.
+pub fn wanting_a_leader<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    request
+}

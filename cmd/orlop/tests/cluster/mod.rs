@@ -77,8 +77,22 @@ impl Cluster {
 
     /// Has a region of its own for the logs of all partitions with keys, and for the keys. Returns its number.
     pub fn region_of_keys(&self) -> String {
-        let log_of_first = [self.prefix.as_bytes(), &[2, 0, 0, 0, 1]].concat();
-        let key: String = log_of_first.iter().map(|byte| format!("%{byte:02x}")).collect();
+        self.split_at(&[2, 0, 0, 0, 1])
+    }
+
+    /// Has a region of its own for leases and alarms, which lie behind everything else. Returns its number.
+    pub fn region_of_leases(&self) -> String {
+        self.split_at(&[5])
+    }
+
+    /// Has a region of its own for the store, before any of the above. Returns its number.
+    pub fn region_of_all(&self) -> String {
+        self.split_at(&[])
+    }
+
+    fn split_at(&self, rest: &[u8]) -> String {
+        let key: String =
+            [self.prefix.as_bytes(), rest].concat().iter().map(|byte| format!("%{byte:02x}")).collect();
         self.admin(&format!("/split?key={key}"))
     }
 

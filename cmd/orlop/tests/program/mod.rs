@@ -53,6 +53,8 @@ pub fn under_ulimit(limit: &str, arguments: &[&str]) -> Output {
 fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_orlop"));
     command.args(arguments).env_clear().stdin(Stdio::null());
+    // A test that is run with a bug has it in its servers.
+    command.envs(std::env::var_os("PLANTED_BUG").map(|bug| ("PLANTED_BUG", bug)));
     command
 }
 

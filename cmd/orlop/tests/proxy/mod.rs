@@ -4,6 +4,9 @@
 #![allow(clippy::disallowed_methods, reason = "its connections are tasks of the test, and end with it")]
 #![allow(dead_code, reason = "each test program uses its part of it")]
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -14,6 +17,8 @@ pub struct Proxy {
     /// Where it is reached.
     pub address: String,
     network: watch::Sender<Network>,
+    /// Whether what comes back from the target vanishes.
+    is_deaf: Arc<AtomicBool>,
     /// Where new connections go, if anywhere.
     target: watch::Sender<Option<String>>,
 }
@@ -34,8 +39,9 @@ impl Proxy {
         let address = listener.local_addr().unwrap().to_string();
         let (network, state) = watch::channel(Network::Whole(0));
         let (target, targets) = watch::channel(Some(target));
-        tokio::task::spawn(accept(listener, targets, state));
-        Proxy { address, network, target }
+        let is_deaf = Arc::<AtomicBool>::default();
+        tokio::task::spawn(accept(listener, targets, state, is_deaf.clone()));
+        Proxy { address, network, is_deaf, target }
     }
 
     /// From now on only those get through who are connected already.
@@ -53,9 +59,15 @@ impl Proxy {
         self.network.send_replace(Network::Cut);
     }
 
+    /// From now on requests arrive, and answers do not.
+    pub fn lose_answers(&self) {
+        self.is_deaf.store(true, Ordering::SeqCst);
+    }
+
     /// New connections work again; the old ones are broken.
     pub fn heal(&self, times: u64) {
         self.network.send_replace(Network::Whole(times));
+        self.is_deaf.store(false, Ordering::SeqCst);
     }
 }
 
@@ -63,14 +75,20 @@ async fn accept(
     listener: TcpListener,
     targets: watch::Receiver<Option<String>>,
     network: watch::Receiver<Network>,
+    is_deaf: Arc<AtomicBool>,
 ) {
     while let Ok((near, _)) = listener.accept().await {
         let Some(target) = targets.borrow().clone() else { continue };
-        tokio::task::spawn(connect(near, target, network.clone()));
+        tokio::task::spawn(connect(near, target, network.clone(), is_deaf.clone()));
     }
 }
 
-async fn connect(near: TcpStream, target: String, mut network: watch::Receiver<Network>) {
+async fn connect(
+    near: TcpStream,
+    target: String,
+    mut network: watch::Receiver<Network>,
+    is_deaf: Arc<AtomicBool>,
+) {
     // A connection that is made while the network is cut comes about when it is healed, if anybody still waits.
     let Ok(whole) = network.wait_for(|network| *network != Network::Cut).await.map(|network| *network) else {
         return;
@@ -80,8 +98,8 @@ async fn connect(near: TcpStream, target: String, mut network: watch::Receiver<N
     let is_another = move |now: &Network| *now != whole && *now != Network::Cut;
     let both = async {
         tokio::select! {
-            () = pass(near_in, far_out, network.clone()) => {}
-            () = pass(far_in, near_out, network.clone()) => {}
+            () = pass(near_in, far_out, network.clone(), None) => {}
+            () = pass(far_in, near_out, network.clone(), Some(&is_deaf)) => {}
         }
     };
     let mut healed = network.clone();
@@ -92,7 +110,12 @@ async fn connect(near: TcpStream, target: String, mut network: watch::Receiver<N
 }
 
 /// Until one end closes.
-async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut network: watch::Receiver<Network>) {
+async fn pass(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    mut network: watch::Receiver<Network>,
+    is_deaf: Option<&AtomicBool>,
+) {
     let mut buffer = vec![0; 64 << 10];
     loop {
         // While it is cut even an end is not seen.
@@ -105,6 +128,10 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut network: watc
             read = from.read(&mut buffer) => read,
         };
         match read {
+            // Nothing that comes behind it arrives either.
+            Ok(1..) if is_deaf.is_some_and(|is_deaf| is_deaf.load(Ordering::SeqCst)) => {
+                std::future::pending().await
+            }
             Ok(length @ 1..) if to.write_all(&buffer[..length]).await.is_ok() => {}
             _ => return,
         }

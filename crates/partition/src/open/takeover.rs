@@ -23,6 +23,8 @@ const TAKEOVERS_MAX: usize = 16;
 
 /// So often the engine may refuse a part of a takeover.
 const REFUSALS_MAX: u32 = 16;
+/// And for so long after the first time: a refusal may take a minute, in which this process's heartbeats keep all others from leading.
+const REFUSED_TIME_MAX: Duration = Duration::from_secs(30);
 /// The pause after each time.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);
 
@@ -66,7 +68,8 @@ impl Opening {
                 Some(lease) => {
                     let newest = self.await_silence(lease, not_before).await?;
                     // Only now: it breaks off what a living owner has under way.
-                    self.settle([self.logs()]).await?;
+                    // Leases too: who does not reach them would keep the lead from those who do.
+                    self.settle([self.logs(), self.settings.space.system_span()]).await?;
                     // No further: the one that was silent may wake up before this one leads, and not know yet what it wrote.
                     replica.catch_up(Through::AllButNewest).await?;
                     replica.check_nothing_is_missing().await?;
@@ -118,6 +121,7 @@ impl Opening {
         seen: &mut Option<Silence>,
     ) -> Result<Option<(Slot, LogRecord)>, ReadFailure> {
         let (slot, record) = self.newest_of_leader(lease, seen).await?;
+        self.leadership.note_reached();
         let free = record.body == Body::Released || record.epoch == Epoch(0);
         if !free {
             self.tell_of(&record).await?;
@@ -247,9 +251,16 @@ impl Opening {
         F: Future<Output = Result<T, E>>,
         OpenFailure: From<E>,
     {
+        let mut first_refusal = None;
+        let mut is_early = || {
+            let now = self.world.clock.now();
+            now < *first_refusal.get_or_insert(now) + REFUSED_TIME_MAX
+        };
         for _ in 1..REFUSALS_MAX {
             match work().await.map_err(OpenFailure::from) {
-                Err(OpenFailure::Read(ReadFailure::Unavailable(error)) | OpenFailure::Write(error)) => {
+                Err(OpenFailure::Read(ReadFailure::Unavailable(error)) | OpenFailure::Write(error))
+                    if is_early() =>
+                {
                     debug!(error, "a part of the takeover is tried again");
                     self.world.clock.sleep_until(self.world.clock.now() + AGAIN_AFTER).await;
                 }

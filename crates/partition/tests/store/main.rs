@@ -22,3 +22,4 @@ mod steps;
 mod stored;
 mod system;
 mod visibility;
+mod without;

@@ -199,6 +199,22 @@ async fn a_read_at_a_follower_waits_for_what_was_acknowledged_before() {
 }
 
 #[tokio::test]
+async fn a_revision_that_a_follower_does_not_know_is_in_the_future_if_the_leader_says_so() {
+    let owner = Machine::start(retentive()).await;
+    let (follower, _candidate) = owner.follower(2).await;
+    ask(&follower, &owner);
+    let wire = Wire::from(&owner);
+    let written = owner.put("a", "1").await;
+    let (keys, replica) = (&follower.store.keys, follower.store.replica());
+    let mut reading = std::pin::pin!(keys.serializable_view(ReadRevision::At(written)));
+    assert!(futures_util::poll!(&mut reading).is_pending(), "it has been told what it has to wait for");
+    arrive(&replica, &wire).await;
+    assert_eq!(reading.await.unwrap().revision(), written);
+    let beyond = keys.serializable_view(ReadRevision::At(written.next())).await;
+    assert_eq!(beyond.map(drop), Err(ReadFailure::FutureRevision));
+}
+
+#[tokio::test]
 async fn a_read_at_a_follower_that_hears_nothing_fails_in_time() {
     let owner = Machine::start(retentive()).await;
     let (follower, _candidate) = owner.follower(2).await;

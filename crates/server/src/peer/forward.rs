@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::Clock;
+use base::{Clock, PlantedBug, is_planted};
 use bytes::Bytes;
 use fleet::Unsent;
 use http::request::Parts;
@@ -262,6 +262,7 @@ impl Forwarding<'_> {
                 debug!(server = connection.peer.name, error, "a call was not sent");
                 Ok(None)
             }
+            Err(Unsent::Perhaps(_)) if is_planted(PlantedBug::SentAgain) => Ok(None),
             Err(Unsent::Perhaps(error)) => {
                 warn!(server = connection.peer.name, error, "the outcome of a forwarded call is unknown");
                 Err(EtcdError::Timeout.into())

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use base::{Clock, Shutdown};
 use tokio::sync::watch;
+use tracing::warn;
 
 use super::{Connection, Link};
 
@@ -12,6 +13,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Who asked to be told hears that nobody leads once that has lasted for so many leases: an ordinary change of leaders takes
 /// one and a moment.
 const LEADERLESS_LEASES: u32 = 5;
+
+/// A process that does not reach TiKV says so only after this time, if that is longer. For up to half a minute nobody does when TiKV or
+/// PD elects (`docs/tikv.md`), and then no other server has more to tell: watches that ended would be made anew without a pause.
+const BLIND_TIME_MIN: Duration = Duration::from_secs(40);
 
 /// Who carries out what changes something.
 #[derive(Clone)]
@@ -23,6 +28,22 @@ pub(crate) struct Standing {
     given_up: Shutdown,
     clock: Arc<dyn Clock>,
     pub(crate) link: Link,
+}
+
+/// Why a process takes it that nobody leads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Leaderless {
+    /// It has not led, nor heard from one that does, for long.
+    is_silent: bool,
+    /// It has not seen for long who leads: whoever did then, be it this process, may have been replaced.
+    is_blind: bool,
+}
+
+impl Leaderless {
+    /// Whether it does.
+    pub(crate) fn is_so(&self) -> bool {
+        self.is_silent || self.is_blind
+    }
 }
 
 /// Where a call goes.
@@ -61,7 +82,7 @@ impl Standing {
         self,
         lease: Duration,
         mut held_up: watch::Receiver<bool>,
-        leaderless: watch::Sender<bool>,
+        leaderless: watch::Sender<Leaderless>,
     ) {
         let (mut here, mut link) = (self.here.clone(), self.link.clone());
         let mut silent_since: Option<Duration> = None;
@@ -72,18 +93,44 @@ impl Standing {
             let since = silent_since.filter(|_| !is_led).unwrap_or_else(|| self.clock.now());
             silent_since = (!is_led).then_some(since);
             if is_led {
-                leaderless.send_if_modified(std::mem::take);
+                leaderless.send_if_modified(|why| std::mem::take(&mut why.is_silent));
             }
-            let is_said = *leaderless.borrow();
+            let is_said = leaderless.borrow().is_silent;
             tokio::select! {
                 biased;
                 changed = here.changed() => if changed.is_err() { return },
                 () = link.changed() => {}
                 Ok(()) = held_up.changed() => {}
                 () = self.clock.sleep_until(since + lease * LEADERLESS_LEASES), if !is_led && !is_said => {
-                    leaderless.send_replace(true);
+                    leaderless.send_modify(|why| why.is_silent = true);
                 }
             }
+        }
+    }
+
+    /// Notes whether this process has not `reached` the log that says who leads for long. Ends with the store.
+    pub(super) async fn look_for_blindness(
+        self,
+        lease: Duration,
+        mut reached: watch::Receiver<()>,
+        leaderless: watch::Sender<Leaderless>,
+    ) {
+        // Counted in steps: a process that has slept through all of them has not tried.
+        let step = lease.max(BLIND_TIME_MIN / LEADERLESS_LEASES);
+        let mut steps = 0;
+        while let Ok(has_reached) = reached.has_changed() {
+            reached.mark_unchanged();
+            steps = if has_reached { 0 } else { steps + 1 };
+            if steps >= LEADERLESS_LEASES {
+                warn!(
+                    "this server does not reach TiKV, and cannot tell who leads: watches that ask for a leader end"
+                );
+                leaderless.send_modify(|why| why.is_blind = true);
+                let Ok(()) = reached.changed().await else { return };
+                leaderless.send_modify(|why| why.is_blind = false);
+                steps = 0;
+            }
+            self.clock.sleep_until(self.clock.now() + step).await;
         }
     }
 
@@ -147,24 +194,49 @@ mod tests {
 
     use super::*;
 
-    /// Each watch that wants a leader ends when it is said that there is none, and has to be made anew.
-    #[tokio::test]
-    async fn the_time_without_a_leader_is_counted_from_its_loss_on() {
-        const LEASE: Duration = Duration::from_secs(2);
-        const MOMENT: Duration = Duration::from_millis(1);
-        let time = ManualClock::default();
+    const LEASE: Duration = Duration::from_secs(2);
+
+    fn standing(time: &ManualClock, here: watch::Receiver<bool>) -> Standing {
         let (clock, shutdown) = (Arc::new(time.clone()), Shutdown::new());
         let supervisor = Supervisor::new(shutdown.clone());
         let settings =
             LinkSettings { cluster_id: 7, clock: clock.clone(), supervisor, keepalive: LEASE, secure: None };
+        Standing::new(here, (shutdown.clone(), shutdown), clock, fleet::link(settings).0)
+    }
+
+    #[tokio::test]
+    async fn who_does_not_reach_the_log_for_long_knows_of_no_leader_unless_it_has_slept() {
+        let time = ManualClock::default();
+        let ((reaches, reached), (sender, leaderless)) =
+            (watch::channel(()), watch::channel(Leaderless::default()));
+        let standing = standing(&time, watch::channel(true).1);
+        let mut looking = std::pin::pin!(standing.look_for_blindness(LEASE, reached, sender));
+        let mut is_said_after = |steps: u32| {
+            time.advance(steps * BLIND_TIME_MIN / LEADERLESS_LEASES);
+            assert!(looking.as_mut().now_or_never().is_none(), "it goes on");
+            leaderless.borrow().is_so()
+        };
+        assert!(!is_said_after(0) && !is_said_after(100), "it has slept");
+        reaches.send_replace(());
+        assert!((0..LEADERLESS_LEASES).all(|_| !is_said_after(1)));
+        assert!(is_said_after(1));
+        reaches.send_replace(());
+        assert!(!is_said_after(0));
+    }
+
+    /// Each watch that wants a leader ends when it is said that there is none, and has to be made anew.
+    #[tokio::test]
+    async fn the_time_without_a_leader_is_counted_from_its_loss_on() {
+        const MOMENT: Duration = Duration::from_millis(1);
+        let time = ManualClock::default();
         let (leads, here) = watch::channel(true);
-        let standing = Standing::new(here, (shutdown.clone(), shutdown), clock, fleet::link(settings).0);
-        let (sender, leaderless) = watch::channel(false);
+        let standing = standing(&time, here);
+        let (sender, leaderless) = watch::channel(Leaderless::default());
         let (_held_up, shows) = watch::channel(false);
         let mut looking = std::pin::pin!(standing.look_for_silence(LEASE, shows, sender));
         let mut is_said = || {
             assert!(looking.as_mut().now_or_never().is_none(), "it goes on");
-            *leaderless.borrow()
+            leaderless.borrow().is_so()
         };
         assert!(!is_said());
         // One that leads does so for days, and nothing wakes this meanwhile.

@@ -24,6 +24,7 @@ use crate::backend::Backend;
 use crate::clients::{Caller, ROOM_AGAIN_AFTER, Watcher};
 use crate::convert::to_proto;
 use crate::error::EtcdError;
+use crate::peer::Leaderless;
 use crate::watch::permits::Permits;
 
 /// Why a range may not be watched, as etcd says it there.
@@ -99,10 +100,10 @@ impl Driver {
     }
 
     /// Ends the stream when this becomes true.
-    pub(super) fn end_without_leader(&mut self, mut leaderless: watch_channel::Receiver<bool>) {
+    pub(super) fn end_without_leader(&mut self, mut leaderless: watch_channel::Receiver<Leaderless>) {
         self.waits.push(Box::pin(async move {
             // Who would say so has gone: then the server stops.
-            if leaderless.wait_for(|leaderless| *leaderless).await.is_err() {
+            if leaderless.wait_for(Leaderless::is_so).await.is_err() {
                 std::future::pending::<()>().await;
             }
             Wake::End(EtcdError::NoLeader.into())

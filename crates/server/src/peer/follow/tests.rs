@@ -326,7 +326,7 @@ async fn who_cannot_show_what_it_hears_is_without_a_leader_after_a_while() {
     let (_leads, here) = watch::channel(false);
     let (never, ticks) = (Shutdown::new(), Arc::new(clock.clone()));
     let standing = Standing::new(here, (never.clone(), never), ticks, following.link.clone());
-    let (sender, mut leaderless) = watch::channel(false);
+    let (sender, mut leaderless) = watch::channel(crate::peer::Leaderless::default());
     let mut link = following.link.clone();
     while link.connection().is_none() {
         link.changed().await;
@@ -342,9 +342,9 @@ async fn who_cannot_show_what_it_hears_is_without_a_leader_after_a_while() {
             }
         };
         let told = async {
-            leaderless.wait_for(|leaderless| *leaderless).await.unwrap();
+            leaderless.wait_for(|leaderless| leaderless.is_so()).await.unwrap();
             let after = clock.now() - begun;
-            leaderless.wait_for(|leaderless| !*leaderless).await.unwrap();
+            leaderless.wait_for(|leaderless| !leaderless.is_so()).await.unwrap();
             (after, clock.now() - begun)
         };
         let (after, until) = tokio::select! {

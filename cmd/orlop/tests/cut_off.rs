@@ -1,0 +1,88 @@
+//! Servers that lose TiKV, or one another's answers, while the others go on.
+//! `cargo xtask test --only unit` runs this.
+
+#![cfg(feature = "cluster-tests")]
+#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout, reason = "a test fails by panicking")]
+
+mod clients;
+mod cluster;
+mod members;
+mod program;
+mod proxy;
+
+use base::{PlantedBug, is_found_by};
+use clients::{free_address, get, pause, put, wanting_a_leader};
+use cluster::Cluster;
+use members::{Member, PATIENT, members};
+use proto::etcdserverpb::RangeRequest;
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::watch_client::WatchClient;
+use proxy::Proxy;
+use rustix::process::Signal;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_whose_answer_is_lost_between_servers_happens_once() {
+    let (cluster, peer) = (Cluster::start(), free_address());
+    let network = Proxy::start(peer.clone()).await;
+    let advertised = format!("--advertise-peer-urls=http://{}", network.address);
+    let leader = Member::start_at(&cluster, ("a", "http"), peer, &[PATIENT, &advertised]);
+    leader.ready().await;
+    let other = Member::start_with(&cluster, "b", &[PATIENT]);
+    other.ready().await;
+    let (to_leader, to_other) = (leader.connect().await, other.connect().await);
+    put(&to_other, "before", "1").await.unwrap();
+    network.lose_answers();
+    let breaks = async {
+        while get(&to_leader, "k").await.is_none() {
+            pause().await;
+        }
+        network.heal(1);
+    };
+    let (written, ()) = tokio::join!(put(&to_other, "k", "1"), breaks);
+    let read = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+    assert_eq!(KvClient::new(to_leader).range(read).await.unwrap().into_inner().kvs[0].version, 1);
+    assert_eq!(written.unwrap_err().message(), "etcdserver: request timed out");
+}
+
+#[test]
+fn without_r27_it_happens_twice() {
+    let test = "a_write_whose_answer_is_lost_between_servers_happens_once";
+    assert!(is_found_by(PlantedBug::SentAgain, test).unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_cannot_see_that_it_was_replaced_ends_the_watches_that_ask_for_a_leader() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let region = cluster.region_of_all();
+    let [blind] = members(&cluster.second_entrance(), ["a"]).await;
+    let other = Member::start(&cluster, "b");
+    other.ready().await;
+    let mut client = WatchClient::new(blind.connect().await);
+    let mut watch = client.watch(wanting_a_leader(tokio_stream::pending())).await.unwrap().into_inner();
+    cluster.admin(&format!("/cut?region={region}"));
+    while put(&other.connect_again().await, "k", "1").await.is_err() {
+        pause().await;
+    }
+    assert_eq!(watch.message().await.unwrap_err().message(), "etcdserver: no leader");
+    assert_eq!(blind.metric("etcd_server_has_leader"), Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_does_not_reach_the_leases_leaves_the_lead_to_one_that_does() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let region = cluster.region_of_leases();
+    let [mut leader] = members(&cluster, ["a"]).await;
+    // By its name it is the first one to try.
+    let cut_off = Member::start(&cluster.second_entrance(), "b");
+    cut_off.ready().await;
+    let other = Member::start(&cluster, "c");
+    other.ready().await;
+    let term = leader.status().await.raft_term;
+    cluster.admin(&format!("/cut?region={region}"));
+    leader.program.signal(Signal::TERM);
+    leader.program.wait();
+    while !other.leads().await {
+        pause().await;
+    }
+    assert_eq!(other.status().await.raft_term, term + 1, "nobody has led in between");
+}

@@ -1,0 +1,41 @@
+//! Rules of the protocol that no model has: with each taken out, its scenario fails.
+
+use base::{PlantedBug, is_found_by};
+
+#[test]
+fn r15_nothing_of_a_failed_batch_is_told() {
+    let test = "visibility::a_failure_that_was_seen_on_a_batch_that_fails_is_not_told";
+    assert!(is_found_by(PlantedBug::ToldOfFailedBatch, test).unwrap());
+}
+
+#[test]
+fn r18_a_revision_that_is_used_again_was_shown_to_nobody() {
+    let test = "faults::an_engine_that_keeps_refusing_is_told_and_nothing_was_changed";
+    assert!(is_found_by(PlantedBug::FailedRevisionShown, test).unwrap());
+}
+
+#[test]
+fn r19_a_takeover_settles_what_the_dead_have_left() {
+    let test =
+        "settling::what_the_dead_have_left_is_settled_before_the_log_is_read_and_again_before_it_is_loaded";
+    assert!(is_found_by(PlantedBug::TakeoverUnsettled, test).unwrap());
+}
+
+#[test]
+fn r26_a_store_is_founded_once() {
+    let test = "ownership::of_two_founders_one_finds_what_the_other_founded";
+    assert!(is_found_by(PlantedBug::FounderOverwrites, test).unwrap());
+}
+
+#[test]
+fn r28_only_the_leader_knows_what_is_in_the_future() {
+    let test = "replica::a_revision_that_a_follower_does_not_know_is_in_the_future_if_the_leader_says_so";
+    assert!(is_found_by(PlantedBug::FutureUnasked, test).unwrap());
+}
+
+#[test]
+fn a_test_that_has_nothing_to_do_with_a_rule_passes_without_it_and_a_wrong_name_is_an_error() {
+    let test = "ownership::of_two_founders_one_finds_what_the_other_founded";
+    assert!(!is_found_by(PlantedBug::FutureUnasked, test).unwrap());
+    assert!(is_found_by(PlantedBug::FutureUnasked, "no_such_test").is_err());
+}
