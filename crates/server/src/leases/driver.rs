@@ -1,4 +1,4 @@
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,7 +49,12 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     store: Store,
     requests: mpsc::Receiver<Request>,
+    /// Of expired leases with few keys.
     pace: ExpiryPace,
+    /// Of those with more, which take long: nobody waits behind them but their like.
+    pace_of_large: ExpiryPace,
+    /// Those of them that there is no room for yet.
+    large: VecDeque<LeaseId>,
     /// A permit for each of [`EXPIRING_KEYS_MAX`]; never closed.
     turns: Arc<Semaphore>,
     work: FuturesUnordered<BoxFuture<'static, (LeaseId, End)>>,
@@ -58,10 +63,17 @@ pub(super) struct Driver {
     failures: HashMap<LeaseId, u32>,
 }
 
+/// Why a lease is revoked, which says what it counts towards.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Requested,
+    Expired,
+    ExpiredLarge,
+}
+
 /// A revocation that is being carried out.
 struct UnderWay {
-    /// Whether it counts towards the pace of expiry.
-    expired: bool,
+    cause: Cause,
     /// Whoever asked for it, if it was begun on request.
     by: Option<oneshot::Sender<Result<(), Status>>>,
     /// Others who asked since: for them the lease is gone when it is done.
@@ -75,6 +87,8 @@ impl Driver {
             store,
             requests,
             pace: ExpiryPace::new(),
+            pace_of_large: ExpiryPace::new(),
+            large: VecDeque::new(),
             turns: Arc::new(Semaphore::new(EXPIRING_KEYS_MAX)),
             work: FuturesUnordered::new(),
             under_way: HashMap::new(),
@@ -87,7 +101,8 @@ impl Driver {
     pub(super) async fn run(mut self, shutdown: Shutdown) -> Result<(), Failure> {
         loop {
             let deadline = self.expire();
-            let requested = self.under_way.values().filter(|under_way| !under_way.expired).count();
+            let requested =
+                self.under_way.values().filter(|under_way| under_way.cause == Cause::Requested).count();
             let clock = self.shared.clock.clone();
             let due = async {
                 match deadline {
@@ -125,9 +140,19 @@ impl Driver {
                 continue;
             }
             debug!(lease_id = %lease, "lease expired");
-            self.pace.began(1);
             self.shared.metrics.leases.expired.inc();
-            self.begin(lease, UnderWay { expired: true, by: None, joined: Vec::new() });
+            if self.store.keys.attached_count(lease) > FEW_KEYS {
+                self.large.push_back(lease);
+                continue;
+            }
+            self.pace.began(1);
+            self.begin(lease, Cause::Expired, None);
+        }
+        while self.pace_of_large.room() > 0
+            && let Some(lease) = self.large.pop_front()
+        {
+            self.pace_of_large.began(1);
+            self.begin(lease, Cause::ExpiredLarge, None);
         }
         let next = next.filter(|_| self.pace.room() > 0)?;
         let (outages, now) = (&self.shared.outages, self.shared.clock.now());
@@ -138,23 +163,29 @@ impl Driver {
     fn requested(&mut self, Request { lease, answer }: Request) {
         match self.under_way.get_mut(&lease) {
             Some(under_way) => under_way.joined.push(answer),
-            None => self.begin(lease, UnderWay { expired: false, by: Some(answer), joined: Vec::new() }),
+            None => {
+                // Once it is gone its id may be another one's.
+                self.large.retain(|waiting| *waiting != lease);
+                self.begin(lease, Cause::Requested, Some(answer));
+            }
         }
     }
 
-    fn begin(&mut self, lease: LeaseId, under_way: UnderWay) {
+    fn begin(&mut self, lease: LeaseId, cause: Cause, by: Option<oneshot::Sender<Result<(), Status>>>) {
         let keys = self.store.keys.attached_count(lease);
         let of_a_step = u32::try_from(keys.min(KEYS_PER_STEP)).expect("a step has few keys");
-        let turns = (under_way.expired && keys > FEW_KEYS).then(|| (self.turns.clone(), of_a_step));
-        self.under_way.insert(lease, under_way);
+        let turns = (cause == Cause::ExpiredLarge).then(|| (self.turns.clone(), of_a_step));
+        self.under_way.insert(lease, UnderWay { cause, by, joined: Vec::new() });
         let store = self.store.clone();
         self.work.push(async move { (lease, revoke(&store, lease, turns).await) }.boxed());
     }
 
     fn ended(&mut self, lease: LeaseId, end: End) {
-        let Some(UnderWay { expired, by, joined }) = self.under_way.remove(&lease) else { return };
-        if expired {
-            self.pace.ended();
+        let Some(UnderWay { cause, by, joined }) = self.under_way.remove(&lease) else { return };
+        match cause {
+            Cause::Requested => {}
+            Cause::Expired => self.pace.ended(),
+            Cause::ExpiredLarge => self.pace_of_large.ended(),
         }
         let gone = || Err(EtcdError::LeaseNotFound.into());
         let (first, others) = match end {

@@ -1,15 +1,16 @@
 use std::time::Duration;
 
+use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, PutRequest, RangeRequest,
+    LeaseTimeToLiveResponse, PutRequest, RangeRequest, TxnRequest,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::harness::{PATIENCE, TestServer, all, eventually, put_of, range_of, refused};
+use crate::harness::{PATIENCE, TestServer, all, eventually, op, put_of, range_of, refused};
 
 async fn grant(server: &TestServer, id: i64, ttl: i64) -> i64 {
     server.lease().lease_grant(LeaseGrantRequest { ttl, id }).await.unwrap().into_inner().id
@@ -89,6 +90,28 @@ async fn large_leases_that_expire_together_do_not_fill_the_batches() {
 #[tokio::test]
 async fn nor_do_many_leases_that_take_one_step_each() {
     expire_together(40, 20).await;
+}
+
+#[tokio::test]
+async fn a_lock_that_expires_does_not_wait_for_all_large_leases_that_have_before_it() {
+    const LARGE: i64 = 200;
+    let server = TestServer::start().await;
+    for n in 1..=LARGE {
+        let lease = grant(&server, n, 10).await;
+        let put = |key| op(Request::RequestPut(PutRequest { lease, ..put_of(&format!("k{n}/{key}"), "") }));
+        server
+            .txn(TxnRequest { success: (0..100).map(put).collect(), ..TxnRequest::default() })
+            .await
+            .unwrap();
+    }
+    put_on(&server, grant(&server, LARGE + 1, 11).await, "lock").await;
+    let before = server.revision().await;
+    server.clock.advance(Duration::from_secs(12));
+    eventually(|| async { (keys_left(&server).await == 0).then_some(()) }).await;
+    // Each lease is one revision. In one lane with the others it began when 137 had ended.
+    let later = RangeRequest { revision: before + LARGE / 4, ..range_of("lock", "") };
+    assert_eq!(server.range(later).await.unwrap().count, 0);
+    server.stop().await;
 }
 
 async fn expire_together(leases: i64, keys: usize) {
