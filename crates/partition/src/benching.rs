@@ -73,6 +73,7 @@ impl Keys {
             values: &values,
             revision: *revision,
             compacted: None,
+            changes_max: usize::MAX,
         };
         let Ok(evaluated) = evaluate(txn, present) else { return 0 };
         take_back(&evaluated.pending, index);

@@ -68,6 +68,9 @@ pub enum TxnFailure {
     /// It would change more keys at once than the engine takes. Nothing was changed.
     #[error("it changes {0} keys at once, and the engine takes {1}")]
     TooLarge(usize, usize),
+    /// Evaluating it would hold everybody else up for too long, or take too much memory. Nothing was changed.
+    #[error("{0}")]
+    TooDear(String),
     /// There is no space for new data. Nothing was changed.
     #[error("no space: {0}")]
     NoSpace(String),

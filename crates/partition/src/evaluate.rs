@@ -4,6 +4,8 @@
 //! transaction; then what the chosen branches ask for is checked; only then are the operations carried out, each
 //! seeing what those before it changed. Nothing is changed when a check fails.
 
+mod budget;
+
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
 
@@ -21,6 +23,7 @@ use crate::error::{ReadFailure, TxnFailure};
 use crate::index::{Index, Replaced};
 use crate::outcome::{BranchOutcome, Listing, OpOutcome, Unread};
 use crate::values::Found;
+use budget::Budget;
 
 /// Which leases a key may be put on.
 pub(crate) trait Leases: Send + Sync {
@@ -44,6 +47,8 @@ pub(crate) struct Present<'a> {
     /// The revision of the newest state.
     pub(crate) revision: Revision,
     pub(crate) compacted: Option<Revision>,
+    /// How many keys the engine takes at once.
+    pub(crate) changes_max: usize,
 }
 
 /// A key's change by a transaction that is not durable yet.
@@ -64,6 +69,8 @@ pub(crate) struct Pending {
 pub(crate) struct Evaluation {
     pub(crate) pending: Vec<Pending>,
     pub(crate) branch: BranchOutcome<Unread, Found>,
+    /// How many keys of ranges it has looked at.
+    pub(crate) looked_at: usize,
 }
 
 /// Why a transaction was not evaluated. Nothing is changed.
@@ -89,18 +96,19 @@ type Path = std::vec::IntoIter<bool>;
 pub(crate) fn evaluate(txn: &Txn, present: Present<'_>) -> Result<Evaluation, NotEvaluated> {
     let mut needs = Vec::new();
     let mut path = Vec::new();
-    choose(txn, &present, &mut path, &mut needs);
+    let mut budget = Budget::default();
+    choose(txn, &present, &mut path, (&mut needs, &mut budget))?;
     if !needs.is_empty() {
         return Err(NotEvaluated::Needs(needs));
     }
-    check(txn, &present, &mut path.clone().into_iter(), &mut needs)?;
+    check(txn, &present, &mut path.clone().into_iter(), (&mut needs, &mut budget))?;
     if !needs.is_empty() {
         return Err(NotEvaluated::Needs(needs));
     }
     let revision = present.revision.next();
     let mut run = Run { present, revision, pending: Vec::new() };
     let branch = run.branch(txn, &mut path.into_iter());
-    Ok(Evaluation { pending: run.pending, branch })
+    Ok(Evaluation { pending: run.pending, branch, looked_at: budget.keys() })
 }
 
 /// Deletes up to `count` of the keys in `range` that hang on `lease`, at one revision, and says how many are left then at least:
@@ -155,14 +163,23 @@ fn branch_of(txn: &Txn, chosen: bool) -> &[Op] {
     if chosen { &txn.success } else { &txn.failure }
 }
 
-fn choose(txn: &Txn, present: &Present<'_>, path: &mut Vec<bool>, needs: &mut Vec<Found>) {
+fn choose(
+    txn: &Txn,
+    present: &Present<'_>,
+    path: &mut Vec<bool>,
+    (needs, budget): (&mut Vec<Found>, &mut Budget),
+) -> Result<(), TxnFailure> {
+    for compare in &txn.compares {
+        budget.spend(present.index, &compare.range, usize::MAX)?;
+    }
     let chosen = txn.compares.iter().all(|compare| holds(compare, present, needs));
     path.push(chosen);
     for op in branch_of(txn, chosen) {
         if let Op::Txn(nested) = op {
-            choose(nested, present, path, needs);
+            choose(nested, present, path, (needs, budget))?;
         }
     }
+    Ok(())
 }
 
 /// Whether the compare holds. When values are missing for that, they are added to `needs` and the answer is void.
@@ -207,15 +224,24 @@ fn check(
     txn: &Txn,
     present: &Present<'_>,
     path: &mut Path,
-    needs: &mut Vec<Found>,
+    (needs, budget): (&mut Vec<Found>, &mut Budget),
 ) -> Result<(), TxnFailure> {
     let chosen = path.next().unwrap_or(false);
     for op in branch_of(txn, chosen) {
         match op {
-            Op::Range(range) => present.check_revision(range.revision)?,
+            Op::Range(op) => {
+                present.check_revision(op.revision)?;
+                budget.spend(present.index, &op.range, crate::range::versions_needed(op))?;
+            }
             Op::Put(put) => check_put(put, present, needs)?,
-            Op::Delete(_) => {}
-            Op::Txn(nested) => check(nested, present, path, needs)?,
+            Op::Delete(delete) => {
+                // Not only when all of them are deleted, and have to be taken back.
+                let count = budget.spend(present.index, &delete.range, usize::MAX)?;
+                if count > present.changes_max {
+                    return Err(TxnFailure::TooLarge(count, present.changes_max));
+                }
+            }
+            Op::Txn(nested) => check(nested, present, path, (needs, budget))?,
         }
     }
     Ok(())

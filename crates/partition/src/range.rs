@@ -36,6 +36,11 @@ pub(crate) fn wants_values(op: &RangeOp) -> bool {
     !op.keys_only || op.target == SortTarget::Value
 }
 
+/// How many bytes of values are read for the answer to `op`, at most.
+pub(crate) fn value_bytes(op: &RangeOp, found: &[Found]) -> usize {
+    found.iter().map(|found| found.len(!wants_values(op))).sum()
+}
+
 /// Makes the answer to `op` from the versions found in the state at a revision and the number of keys in the range.
 pub(crate) async fn finish(
     op: &RangeOp,

@@ -12,7 +12,7 @@ use model::{Key, KeyMeta, KeyRange, RangeOp, ReadRevision, Revision};
 use crate::error::ReadFailure;
 use crate::outcome::RangeOutcome;
 use crate::pins::Pin;
-use crate::range::{finish, versions_needed, wants_values};
+use crate::range::{finish, value_bytes, versions_needed, wants_values};
 use crate::state::{Rest, Shared};
 use crate::values::Found;
 
@@ -34,6 +34,26 @@ pub struct View {
     revision: Revision,
     newest: Revision,
     pin: Pin,
+}
+
+/// The keys that a range has found, whose values are still to be read.
+pub struct Listed<'a> {
+    view: &'a View,
+    op: &'a RangeOp,
+    found: Vec<Found>,
+    count: usize,
+}
+
+impl Listed<'_> {
+    /// How many bytes of values [`Listed::load`] reads, at most.
+    pub fn value_bytes(&self) -> usize {
+        value_bytes(self.op, &self.found)
+    }
+
+    /// Reads the answer.
+    pub async fn load(self) -> Result<RangeOutcome, ReadFailure> {
+        finish(self.op, self.found, self.count, (&self.view.shared.values, self.view.revision)).await
+    }
 }
 
 /// The encoded `KeyValue` in the object record of a put.
@@ -93,6 +113,11 @@ impl View {
 
     /// Answers `op`, whose own revision is not looked at.
     pub async fn range(&self, op: &RangeOp) -> Result<RangeOutcome, ReadFailure> {
+        self.list(op).await?.load().await
+    }
+
+    /// As [`View::range`], for who wants to know how large the answer is before it is in memory.
+    pub async fn list<'a>(&'a self, op: &'a RangeOp) -> Result<Listed<'a>, ReadFailure> {
         let needed = versions_needed(op);
         // A single key is looked up once: how many there are is whether it was found.
         let is_count_found = needed > 0 && op.range.is_single();
@@ -120,7 +145,7 @@ impl View {
         if op.is_plain() && self.revision <= self.shared.published() {
             self.remember_rest(op, &found, count)?;
         }
-        finish(op, found, count, (&self.shared.values, self.revision)).await
+        Ok(Listed { view: self, op, found, count })
     }
 
     /// Who reads a long list in pieces asks next for what the limit has cut off.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use base::{Failure, OthersFirst, PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{BatchClass, Write};
+use futures_util::FutureExt;
 use layout::KeySpace;
 use layout::log::{Body, PartitionId, Slot};
 use layout::system::Alarm;
@@ -50,6 +51,10 @@ pub(crate) const QUEUE_TXNS_MAX: usize = 8192;
 /// A transaction that keeps asking for other values is given up. Each round decides the compares of one more level
 /// of nesting, and no decoder lets more than a hundred levels through.
 const ROUNDS_MAX: usize = 128;
+/// A transaction may compare and keep values of so many bytes together: more than 128 of the largest by default.
+const NEEDED_BYTES_MAX: usize = 256 << 20;
+/// What a key takes in memory that a transaction has looked at, about.
+const LOOKED_AT_KEY_BYTES: usize = 200;
 
 /// What the sequencer is asked to do.
 pub(crate) enum Command {
@@ -147,6 +152,8 @@ struct Round {
     done: Vec<Done>,
     /// The values that transactions of the round needed so far.
     at_hand: AtHand,
+    /// About how many bytes it holds that its requests did not bring: these values, copies of them, and keys of ranges.
+    grown_bytes: usize,
 }
 
 pub(crate) struct Sequencer {
@@ -172,7 +179,30 @@ impl Sequencer {
             others_first.run().await;
             let gathered = self.gather(first, commands);
             others_first.found(gathered.len());
-            self.commit(gathered).await?;
+            self.commit_all(gathered).await?;
+        }
+    }
+
+    /// Carries the commands out: as a rule in one batch. What is left when the partition is recalled or lost is not begun.
+    async fn commit_all(&mut self, mut commands: Vec<Command>) -> Result<(), Failure> {
+        loop {
+            let mut later = Vec::new();
+            let committed = self.commit(commands, &mut later).await;
+            if committed.is_err() || later.is_empty() || self.source.recalled().now_or_never().is_some() {
+                let reason =
+                    committed.as_ref().err().map_or("the store is stopping", |failure| &failure.reason);
+                later.into_iter().for_each(|command| command.fail(self.not_done(reason)));
+                return committed;
+            }
+            commands = later;
+        }
+    }
+
+    /// The failure of what was certainly not done, and will not be here. Where the leader is another process, it finds who does it.
+    fn not_done(&self, reason: &str) -> TxnFailure {
+        match self.source {
+            Source::Here { .. } => TxnFailure::Unavailable(reason.to_owned()),
+            Source::Leader(_) => TxnFailure::Elsewhere,
         }
     }
 
@@ -207,7 +237,8 @@ impl Sequencer {
         }
     }
 
-    async fn commit(&mut self, commands: Vec<Command>) -> Result<(), Failure> {
+    /// Carries the commands out as one batch, but for those that it has no room for after all: these are added to `later`.
+    async fn commit(&mut self, commands: Vec<Command>, later: &mut Vec<Command>) -> Result<(), Failure> {
         let Some((mut held, mut commands)) = self.hold_for(commands).await else { return Ok(()) };
         if commands.is_empty() {
             return Ok(());
@@ -221,7 +252,7 @@ impl Sequencer {
                     return Err(Failure { task: "sequencer", reason });
                 }
             };
-            self.evaluate_all(commands, &mut round).await;
+            later.extend(self.evaluate_all(commands, &mut round).await);
             let commits = Step::Commit { txns: round.done.len(), revision: self.newest };
             round.traced().for_each(|traced| traced.begin(commits));
             match self.append(&round, &mut held).await {
@@ -250,7 +281,17 @@ impl Sequencer {
             _ => None,
         };
         let (pending, done) = (Vec::with_capacity(count), Vec::with_capacity(commands.len()));
-        Ok(Round { numbers, begun, told: newest, leases, alarms, pending, done, at_hand: AtHand::default() })
+        Ok(Round {
+            numbers,
+            begun,
+            told: newest,
+            leases,
+            alarms,
+            pending,
+            done,
+            at_hand: AtHand::default(),
+            grown_bytes: 0,
+        })
     }
 
     /// Whether some way through the command changes something.
@@ -273,15 +314,21 @@ impl Sequencer {
         self.shared.state.read().attachments.within(lease, &range).take(count_max).count()
     }
 
-    async fn evaluate_all(&mut self, commands: Vec<Command>, round: &mut Round) {
-        for command in commands {
+    /// Evaluates commands until the round has grown by as much as a batch takes. Answers the others.
+    async fn evaluate_all(&mut self, commands: Vec<Command>, round: &mut Round) -> Vec<Command> {
+        let mut commands = commands.into_iter();
+        for command in commands.by_ref() {
             self.evaluate(command, round).await;
+            if round.grown_bytes >= self.shared.batch.bytes_max {
+                break;
+            }
         }
         match &mut round.numbers {
             Some(numbers) if !round.pending.is_empty() => self.source.keep(numbers, self.newest),
             Some(_) => self.only_looked(round),
             None => {}
         }
+        commands.collect()
     }
 
     /// Nothing was changed: the numbers go back, and nobody is told one that another partition has on its way, and may
@@ -347,6 +394,7 @@ impl Sequencer {
         if let Some(alarm) = round.alarms.iter().find(|alarm| is_forbidden(txn, **alarm)) {
             return Err(TxnFailure::Alarm(*alarm));
         }
+        let mut needed_bytes = 0;
         for _ in 0..ROUNDS_MAX {
             let evaluated = {
                 let mut state = self.shared.state.write();
@@ -354,13 +402,26 @@ impl Sequencer {
                 within(self.shared.batch.changes_max, evaluated, &mut state.index)
             };
             match evaluated {
-                Ok(Evaluation { pending, branch }) => {
+                Ok(Evaluation { pending, branch, looked_at }) => {
+                    round.grown_bytes += looked_at * LOOKED_AT_KEY_BYTES;
                     self.keep(pending, round);
                     return Ok(branch);
                 }
                 Err(NotEvaluated::Failed(failure)) => return Err(failure),
                 // Only this loop changes the state, so that what is fetched now is still the newest then.
-                Err(NotEvaluated::Needs(found)) => self.fetch(found, round).await?,
+                Err(NotEvaluated::Needs(mut found)) => {
+                    found.sort_unstable_by(|one, other| one.object_key.cmp(&other.object_key));
+                    found.dedup_by(|one, other| one.object_key == other.object_key);
+                    let bytes = found.iter().map(|found| found.len(false)).sum::<usize>();
+                    needed_bytes += bytes;
+                    if needed_bytes > NEEDED_BYTES_MAX {
+                        let reason =
+                            format!("it compares or keeps values of more than {NEEDED_BYTES_MAX} bytes");
+                        return Err(TxnFailure::TooDear(reason));
+                    }
+                    round.grown_bytes += bytes;
+                    self.fetch(found, round).await?;
+                }
             }
         }
         Err(TxnFailure::Unavailable("the transaction needs too many values one after another".to_owned()))
@@ -389,6 +450,7 @@ impl Sequencer {
             values: &round.at_hand,
             revision: self.newest,
             compacted: self.shared.compacted(),
+            changes_max: self.shared.batch.changes_max,
         }
     }
 
@@ -464,12 +526,7 @@ impl Sequencer {
                 Ok(())
             }
             Err(AppendError::Deposed(reason) | AppendError::Closed(reason)) => {
-                // Certainly not done; where the leader is another process, it finds who does it.
-                let failure = match self.source {
-                    Source::Here { .. } => TxnFailure::Unavailable(reason.clone()),
-                    Source::Leader(_) => TxnFailure::Elsewhere,
-                };
-                self.fail(round, &failure);
+                self.fail(round, &self.not_done(&reason));
                 Err(Failure { task: "sequencer", reason })
             }
             Err(AppendError::Unknown(reason)) => {

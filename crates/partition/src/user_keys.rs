@@ -1,7 +1,6 @@
+mod answer;
 mod leases;
 
-use std::future::Future;
-use std::pin::Pin as BoxedPin;
 use std::sync::Arc;
 
 use base::{Clock, PlantedBug, is_planted};
@@ -18,19 +17,18 @@ use crate::commands::Commands;
 use crate::error::{ReadFailure, TxnFailure};
 use crate::events::EventsPage;
 use crate::leadership::{Leadership, NotConfirmed};
-use crate::outcome::{BranchOutcome, Listing, OpOutcome, RangeOutcome, TxnOutcome, Unread};
+use crate::outcome::TxnOutcome;
 use crate::ownership::Owned;
 use crate::pins::Pin;
-use crate::range::finish;
 use crate::reader::View;
 use crate::role::{Confirmed, Role};
 use crate::rooms::Rooms;
 use crate::route::only_touched;
-use crate::sequencer::{Command, Evaluated, Reply};
+use crate::sequencer::{Command, Reply};
 use crate::splitting::{SplitFailure, Splitting};
 use crate::state::{Follower, PartitionLoad, Shared};
 use crate::traced::Traced;
-use crate::values::Found;
+pub use answer::CarriedOut;
 
 /// The transactions that wait for the sequencer together hold at most this many bytes; who comes later waits to
 /// wait, so that a flood of large writes cannot fill the memory.
@@ -214,6 +212,11 @@ impl UserKeys {
     ///
     /// Cancel-safety: a transaction whose future is dropped may happen or not.
     pub async fn txn(&self, txn: Txn) -> Result<TxnOutcome, TxnFailure> {
+        self.carry_out(txn).await?.load().await
+    }
+
+    /// As [`UserKeys::txn`], for who wants to know how large the answer is before it is in memory.
+    pub async fn carry_out(&self, txn: Txn) -> Result<CarriedOut<'_>, TxnFailure> {
         if !self.carries_out(&txn) {
             return Err(TxnFailure::Elsewhere);
         }
@@ -224,22 +227,7 @@ impl UserKeys {
             self.shared.look_up(|map| (self.commands.for_txn(&txn, map), map.count()));
         let command = |reply| Command::Txn(txn, Reply { partitions, ..reply });
         let evaluated = self.ask(&commands, weight_bytes, command).await?;
-        let Evaluated { revision, changed, branch } = evaluated;
-        let loaded = match branch.ops.iter().map(with_nothing_to_load).collect() {
-            Some(ops) => Ok(BranchOutcome { succeeded: branch.succeeded, ops }),
-            None => self.load_branch(branch).await,
-        };
-        drop(pin);
-        match loaded {
-            Ok(branch) => Ok(TxnOutcome { revision, branch }),
-            // It has happened: a failure that says "nothing was changed" would be a lie.
-            Err(failure) if changed => {
-                let why =
-                    format!("written at revision {revision}, but what it returns cannot be read: {failure}");
-                Err(TxnFailure::Undetermined(why))
-            }
-            Err(failure) => Err(failure.into()),
-        }
+        Ok(CarriedOut { keys: self, evaluated, _pin: pin })
     }
 
     /// A view of the state that `at` asks for: exact, and with everything that was acknowledged before the call, also by
@@ -391,69 +379,6 @@ impl UserKeys {
         place.send(command(Reply { to, room, weight_bytes, partitions: 0, traced }));
         let lost = || TxnFailure::Undetermined("the store stopped before it answered".to_owned());
         answer.await.unwrap_or_else(|_| Err(lost()))
-    }
-
-    /// Loads what the outcome of a branch refers to.
-    fn load_branch(
-        &self,
-        branch: BranchOutcome<Unread, Found>,
-    ) -> BoxedPin<Box<dyn Future<Output = Result<BranchOutcome, ReadFailure>> + Send + '_>> {
-        Box::pin(async move {
-            let mut ops = Vec::with_capacity(branch.ops.len());
-            for op in branch.ops {
-                ops.push(self.load_op(op).await?);
-            }
-            Ok(BranchOutcome { succeeded: branch.succeeded, ops })
-        })
-    }
-
-    async fn load_op(&self, op: OpOutcome<Unread, Found>) -> Result<OpOutcome, ReadFailure> {
-        let values = &self.shared.values;
-        Ok(match op {
-            OpOutcome::Range { revision, outcome } => {
-                OpOutcome::Range { revision, outcome: self.load_range(revision, outcome).await? }
-            }
-            OpOutcome::Put { revision, previous } => {
-                let previous = values.load(previous.into_iter().collect(), revision).await?.pop();
-                OpOutcome::Put { revision, previous }
-            }
-            OpOutcome::Delete { revision, deleted, previous } => {
-                OpOutcome::Delete { revision, deleted, previous: values.load(previous, revision).await? }
-            }
-            OpOutcome::Txn(nested) => OpOutcome::Txn(self.load_branch(nested).await?),
-        })
-    }
-
-    /// `newest` is the revision of the newest state that the range saw.
-    async fn load_range(
-        &self,
-        newest: Revision,
-        Unread { op, listing }: Unread,
-    ) -> Result<RangeOutcome, ReadFailure> {
-        match (listing, op.revision) {
-            (Listing::Found { found, count }, _) => {
-                finish(&op, found, count, (&self.shared.values, newest)).await
-            }
-            // The transaction's own pin holds this state, even if it was compacted meanwhile.
-            (Listing::Older, ReadRevision::At(revision)) => {
-                let pin = self.shared.pins.pin(revision);
-                View::pinned(self.shared.clone(), newest, pin).range(&op).await
-            }
-            (Listing::Older, ReadRevision::Latest) => self.open(op.revision).await?.range(&op).await,
-        }
-    }
-}
-
-/// The outcome of a change that returns no value, as most do: what loads values is a large future.
-fn with_nothing_to_load(op: &OpOutcome<Unread, Found>) -> Option<OpOutcome> {
-    match op {
-        OpOutcome::Put { revision, previous: None } => {
-            Some(OpOutcome::Put { revision: *revision, previous: None })
-        }
-        OpOutcome::Delete { revision, deleted, previous } if previous.is_empty() => {
-            Some(OpOutcome::Delete { revision: *revision, deleted: *deleted, previous: Vec::new() })
-        }
-        _ => None,
     }
 }
 

@@ -1,12 +1,13 @@
 //! Who the clients are and what each of them takes up, so that none takes what the others need.
 //!
 //! A client is an address: whoever comes from the same one shares its limits. What is over a limit is refused at once,
-//! so that refusing costs next to nothing. Only reads of many keys wait, within the bound on calls; and some refusals for the end
+//! so that refusing costs next to nothing. Only reads of many keys and large answers wait, within the bound on calls; and some refusals for the end
 //! of what they refuse.
 
 mod call;
 mod observers;
 mod stalls;
+mod turns;
 mod watcher;
 
 use std::collections::HashMap;
@@ -20,20 +21,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::config::ClientLimits;
 use crate::tls::ClientName;
-pub(crate) use call::{Call, ROOM_AGAIN_AFTER, head_bytes};
+pub(crate) use call::{Call, ROOM_AGAIN_AFTER, ROOM_TIME_MAX, head_bytes};
 pub(crate) use observers::Observers;
 #[cfg(test)]
 use stalls::STALL_TIME_MAX;
 pub(crate) use stalls::{Answer, Stalls};
+pub(crate) use turns::{AnswerRoom, Turns};
 pub(crate) use watcher::Watcher;
 
 /// The watchers of one connection; kube-apiserver has one or two on each.
 const WATCHERS_MAX: usize = 100_000;
-/// Reads without a limit that one client has evaluated at a time: each may hold an answer of any size before it is
-/// known how large it is. The others wait, for as long as these take.
-const UNLIMITED_READS_MAX: usize = 32;
-/// And pages of lists: far more than a kube-apiserver asks for at a time.
-const PAGE_READS_MAX: usize = 256;
 /// Refused calls of one client whose messages are still being read, to be thrown away. Further ones are answered at once.
 const DISCARDS_MAX: usize = 4096;
 
@@ -73,10 +70,7 @@ pub(crate) struct Client {
     bytes: AtomicUsize,
     /// Calls that were refused.
     refused: AtomicUsize,
-    /// Turns for reads without a limit.
-    unlimited_reads: Semaphore,
-    /// Turns for pages of lists.
-    page_reads: Semaphore,
+    turns: Turns,
     /// Places for refused calls that are read to their end.
     discards: Arc<Semaphore>,
 }
@@ -142,8 +136,7 @@ impl Clients {
                 probes: AtomicUsize::new(0),
                 bytes: AtomicUsize::new(0),
                 refused: AtomicUsize::new(0),
-                unlimited_reads: Semaphore::new(UNLIMITED_READS_MAX),
-                page_reads: Semaphore::new(PAGE_READS_MAX),
+                turns: Turns::default(),
                 discards: Arc::new(Semaphore::new(DISCARDS_MAX)),
             }),
             connections: 0,

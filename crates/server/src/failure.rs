@@ -34,6 +34,10 @@ pub(crate) fn txn(failure: TxnFailure) -> Status {
             warn!(changes, changes_max, "a transaction changes more keys at once than the engine takes");
             EtcdError::RequestTooLarge.into()
         }
+        TxnFailure::TooDear(reason) => {
+            warn!(reason, "a transaction asks for too much at once: it has to be split");
+            EtcdError::RequestTooLarge.into()
+        }
         TxnFailure::NoSpace(reason) => no_space(&reason),
         TxnFailure::Alarm(Alarm::NoSpace) => EtcdError::NoSpace.into(),
         TxnFailure::Alarm(Alarm::Corrupt) => EtcdError::Corrupt.into(),

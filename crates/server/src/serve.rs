@@ -21,7 +21,7 @@ use tonic::body::Body;
 use tonic::codegen::StdError;
 use tracing::{Instrument, debug, debug_span, info, warn};
 
-use crate::clients::{Caller, Full, Seat};
+use crate::clients::{Caller, Full, Seat, Turns};
 use crate::config::Config;
 use crate::grpc::{is_direct, is_grpc};
 use crate::inline::{InlineCalls, InlineExecutor, own_task};
@@ -217,7 +217,11 @@ impl Connection {
         let (clock, metrics) = (shared.backend.clock.clone(), shared.backend.metrics.clone());
         let caller = seat.map(|seat| Caller::new(seat, name));
         let calling = caller.clone();
+        let turns_of_peer = caller.is_none().then(Arc::<Turns>::default);
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+            if let Some(turns) = &turns_of_peer {
+                request.extensions_mut().insert(turns.clone());
+            }
             let shared = shared.clone();
             let heard = calling.as_ref().map(|caller| {
                 request.extensions_mut().insert(caller.clone());

@@ -227,13 +227,14 @@ impl Subject {
             values: &self.at_hand,
             revision: self.newest,
             compacted: (self.newest >= COMPACTED).then_some(COMPACTED),
+            changes_max: usize::MAX,
         }
     }
 
     fn txn(&mut self, txn: &Txn) -> Result<BranchOutcome<Unread, Found>, TxnFailure> {
         for _ in 0..10 {
             match evaluate(txn, self.present()) {
-                Ok(Evaluation { pending, branch }) => {
+                Ok(Evaluation { pending, branch, .. }) => {
                     self.keep(pending);
                     return Ok(branch);
                 }

@@ -4,6 +4,7 @@
 
 mod common;
 mod compaction;
+mod dear;
 mod faults;
 mod histories;
 mod import;

@@ -13,8 +13,8 @@ use crate::error::EtcdError;
 
 /// Questions whether the server is well that one client may have under way beside its calls.
 pub(super) const PROBES_MAX: usize = 1024;
-/// How long a read of several keys that has its turn waits for the client to take the answers before it.
-pub(super) const ROOM_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a read of several keys that has its turn, or of one with a large value, waits for the client to take the answers before it.
+pub(crate) const ROOM_TIME_MAX: Duration = Duration::from_secs(5);
 /// The pause after a client had no room for an answer, or for an event.
 pub(crate) const ROOM_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// What a header takes in memory beside its name and its value, about.
@@ -108,8 +108,7 @@ impl Caller {
         clock: &dyn Clock,
     ) -> Result<SemaphorePermit<'_>, Status> {
         let client = self.client();
-        let turns = if is_page { &client.page_reads } else { &client.unlimited_reads };
-        let turn = turns.acquire().await.map_err(|_| EtcdError::Stopped)?;
+        let turn = client.turns.list(is_page).await;
         let late = clock.now() + ROOM_TIME_MAX;
         // With the turn in hand: else all that wait for theirs would be refused one after the other.
         while !client.has_room(0) {

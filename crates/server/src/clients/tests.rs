@@ -4,6 +4,7 @@ use base::ManualClock;
 use futures_util::FutureExt;
 use tonic::Code;
 
+use super::turns::UNLIMITED_READS_MAX;
 use super::*;
 
 fn limits() -> ClientLimits {

@@ -1,8 +1,8 @@
 //! Requests, checked as etcd checks them before it runs them: the same errors, found in the same order.
 //!
 //! What only the state of the store can decide (a lease or a key that must exist, a revision that must be there) is
-//! decided where the request runs. A range's `serializable` is no part of the model: it permits a state that is not the
-//! newest any more, and one process answers from the newest at no cost.
+//! decided where the request runs. A range's `serializable` is no part of the model: it says which state is read, and
+//! within a transaction that is the newest anyway.
 //!
 //! On purpose different from etcd, in requests that nobody is known to send:
 //! - Transactions nest at most [`TXN_DEPTH_MAX`] deep (etcd: as deep as the number of operations permits).
@@ -101,10 +101,11 @@ fn range_op(request: RangeRequest, negative: ReadRevision) -> Result<RangeOp, Et
     })
 }
 
-/// The bounds on a revision. No revision lies below a negative minimum, so it bounds nothing; all lie above a
-/// negative maximum, so nothing may pass: the range from [`Revision::MAX`] on holds no revision of a key.
+/// The bounds on a revision. No revision lies below a negative minimum, but it is a filter, which etcd
+/// sorts before it cuts; all lie above a negative maximum, so nothing may pass: the range from [`Revision::MAX`] on holds no revision of a key.
 fn bounds(min: i64, max: i64) -> (Revision, Revision) {
-    if max < 0 { (Revision::MAX, Revision::MAX) } else { (Revision::new(min.max(0)), Revision::new(max)) }
+    let min = if min < 0 { Revision::FIRST } else { Revision::new(min) };
+    if max < 0 { (Revision::MAX, Revision::MAX) } else { (min, Revision::new(max)) }
 }
 
 /// A put.

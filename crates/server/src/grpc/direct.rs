@@ -21,6 +21,7 @@ use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use super::message::{gathered, message_of, whole_answer};
 use super::services::Answering;
 use crate::backend::Backend;
+use crate::clients::AnswerRoom;
 use crate::peer::forward::{DELETE_RANGE, PUT, TXN};
 use crate::rpc::kv::KvService;
 
@@ -94,7 +95,11 @@ fn as_it_came(path: &'static str, extensions: http::Extensions, said: Bytes) -> 
 
 fn response_of<A: Message>(answer: tonic::Response<A>) -> Result<Response<Body>, Status> {
     let trailers = only(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
-    let mut response = Response::new(whole_answer(framed(answer.get_ref())?, trailers));
+    let mut message = framed(answer.get_ref())?;
+    if let Some(room) = answer.extensions().get::<AnswerRoom>() {
+        message = room.clone().taken_by(message);
+    }
+    let mut response = Response::new(whole_answer(message, trailers));
     *response.headers_mut() = only(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     Ok(response)
 }

@@ -33,6 +33,7 @@ use super::protocol::{self, Spoken};
 use super::remote::MESSAGE_BYTES_MAX;
 use super::{LOOKS_PER_LEASE, Peers, answers};
 use crate::backend::Backend;
+use crate::clients::Turns;
 
 /// How long a member that is sent here waits for this one to follow somebody itself.
 const PASSING_ON_TIME_MAX: Duration = Duration::from_secs(1);
@@ -227,7 +228,8 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::CarryOutStream>, Status> {
         let (to_member, mut from_here) = mpsc::unbounded_channel();
         let stopping = self.backend.stopping.clone();
-        let serving = serving::serve(self.calls.clone(), request.into_inner(), to_member, stopping);
+        let turns = request.extensions().get::<Arc<Turns>>().cloned().unwrap_or_default();
+        let serving = serving::serve((self.calls.clone(), turns), request.into_inner(), to_member, stopping);
         self.backend.supervisor.spawn("calls of a member", TaskKind::Request, super::forever(serving));
         let items = stream::poll_fn(move |context| from_here.poll_recv(context));
         Ok(Response::new(items.map(Ok).boxed()))

@@ -4,6 +4,8 @@ use model::{Op, Txn};
 use prost::Message;
 use tonic::{Response, Status};
 
+use crate::clients::AnswerRoom;
+
 /// The largest answer that is sent in one message: HTTP/2 here takes no more at once (2 GiB less 1, of which 5 bytes
 /// are gRPC's), and a client in Go no more either.
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize - 5;
@@ -29,8 +31,16 @@ fn values_of(txn: &Txn) -> Option<usize> {
 
 /// The answer, or the error with Go's text for one that cannot be sent; without it the client would only see its call
 /// cancelled. Told before the answer is encoded, so that no second copy of it is made.
-pub(super) fn sendable<M: Message>(answer: M) -> Result<Response<M>, Status> {
-    within(ANSWER_BYTES_MAX, answer)
+pub(super) fn sendable<M: Message>(answer: M, room: Option<AnswerRoom>) -> Result<Response<M>, Status> {
+    within(ANSWER_BYTES_MAX, answer).map(|response| in_room(response, room))
+}
+
+/// The response, with the room that was waited for: whoever encodes it keeps that for the bytes.
+pub(super) fn in_room<M>(mut response: Response<M>, room: Option<AnswerRoom>) -> Response<M> {
+    if let Some(room) = room {
+        response.extensions_mut().insert(room);
+    }
+    response
 }
 
 fn within<M: Message>(bytes_max: usize, answer: M) -> Result<Response<M>, Status> {

@@ -2,7 +2,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures_util::TryFutureExt;
+use futures_util::future::OptionFuture;
 use futures_util::stream::BoxStream;
 use model::{Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{RangeOutcome, ReadFailure, TxnOutcome, UserKeys};
@@ -11,19 +11,18 @@ use proto::etcdserverpb::{
 };
 use proto::service::kv_server::Kv;
 use proto::spliced::{DeleteRangeResponse, PutResponse, RangeResponse, RangeStreamResponse, TxnResponse};
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 use tracing::Instrument;
 
-use super::answer::{brings_little, sendable};
+use super::answer::{brings_little, in_room, sendable};
 use super::range_stream;
 use crate::admission::cost_bytes;
 use crate::backend::Backend;
-use crate::clients::Caller;
+use crate::clients::{AnswerRoom, Caller, ROOM_TIME_MAX, Turns};
 use crate::convert::{from_proto, to_proto};
 use crate::error::EtcdError;
 use crate::failure;
 use crate::inline::own_task;
-use crate::permissions::Access;
 
 /// How often the newest state is read when it is compacted under the read: each time history has been given up at a
 /// revision that was the newest a moment ago.
@@ -36,9 +35,13 @@ pub(crate) struct KvService(pub(crate) Arc<Backend>);
 
 impl KvService {
     /// Runs a transaction that the client may run and that the server has room for.
-    async fn run(&self, access: &Access, txn: Txn) -> Result<TxnOutcome, Status> {
+    async fn run(
+        &self,
+        extensions: &Extensions,
+        txn: Txn,
+    ) -> Result<(TxnOutcome, Option<AnswerRoom>), Status> {
         let backend = &self.0;
-        access.run(&txn, &backend.store.keys)?;
+        backend.access(extensions).run(&txn, &backend.store.keys)?;
         backend.hot.txn(&txn);
         if !brings_little(&txn) {
             own_task().await;
@@ -47,13 +50,12 @@ impl KvService {
             backend.check_keys(&txn)?;
             backend.admit(cost_bytes(&txn)).await?;
         }
+        let turns = Turns::of(extensions);
         let proposal = backend.metrics.proposal_pending();
         // Pinned here: a future that is handed on takes its room twice.
-        let outcome = backend.within_timeout(pin!(backend.store.keys.txn(txn).map_err(failure::txn))).await;
-        proposal.ended(&outcome);
-        let outcome = outcome?;
-        backend.metrics.mvcc.observe(&outcome);
-        Ok(outcome)
+        let answered = backend.within_timeout(pin!(carry_out(&backend.store.keys, txn, turns))).await;
+        proposal.ended(&answered);
+        answered.inspect(|(outcome, _)| backend.metrics.mvcc.observe(outcome))
     }
 
     async fn compact_to(&self, request: CompactionRequest) -> Result<(), Status> {
@@ -72,29 +74,87 @@ impl KvService {
     }
 }
 
-/// Reads, and names the newest revision. The newest state is read again where it is compacted meanwhile: its owner does
-/// not know of readers elsewhere.
-async fn read(
+/// Has a transaction happen, and reads its answer when there is room for that.
+async fn carry_out(
     keys: &UserKeys,
+    txn: Txn,
+    turns: Option<&Turns>,
+) -> Result<(TxnOutcome, Option<AnswerRoom>), Status> {
+    // In boxes, as all that is rare here.
+    let _turn =
+        OptionFuture::from(turns.filter(|_| lists_all(&txn)).map(|turns| Box::pin(turns.list(false)))).await;
+    let done = keys.carry_out(txn).await.map_err(failure::txn)?;
+    let bytes = done.value_bytes();
+    let room = turns.filter(|_| Turns::is_large(bytes)).map(|turns| Box::pin(turns.answer(bytes)));
+    let room = OptionFuture::from(room).await;
+    Ok((done.load().await.map_err(failure::txn)?, room))
+}
+
+/// Whether some way through a transaction answers with all keys of a range. A lock's asks for the first one.
+fn lists_all(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Range(op) => is_list(op) && !(1..=PAGE_KEYS_MAX).contains(&op.limit),
+        Op::Delete(op) => op.return_previous && !op.range.is_single(),
+        Op::Put(_) => false,
+        Op::Txn(nested) => lists_all(nested),
+    })
+}
+
+/// What a read has found.
+struct Read {
+    newest: Revision,
+    outcome: RangeOutcome,
+    room: Option<AnswerRoom>,
+}
+
+/// Reads. The newest state is read again where it is compacted meanwhile: its owner does not know of readers elsewhere.
+async fn read(
+    backend: &Backend,
     op: &RangeOp,
     serializable: bool,
-) -> Result<(Revision, RangeOutcome), ReadFailure> {
+    turns: Option<&Turns>,
+) -> Result<Read, Status> {
     let mut tries = 0;
     loop {
         tries += 1;
-        let read = async {
-            let confirm = base::step("confirm");
-            let view = match serializable {
-                true => keys.serializable_view(op.revision).instrument(confirm).await?,
-                false => keys.view(op.revision).instrument(confirm).await?,
-            };
-            Ok((view.newest(), view.range(op).instrument(base::step("read")).await?))
-        };
-        match read.await {
+        match read_once(backend, op, serializable, turns).await {
             Err(ReadFailure::Compacted(_)) if op.revision == ReadRevision::Latest && tries < READS_MAX => {}
-            read => return read,
+            Err(failure) => return Err(failure::read(failure)),
+            Ok(Some(read)) => return Ok(read),
+            Ok(None) => {
+                backend.metrics.clients.refused_calls.inc();
+                return Err(EtcdError::RequestTooManyRequests.into());
+            }
         }
     }
+}
+
+/// `None` when there is no room for the answer for long: nothing that the view shows is reclaimed meanwhile.
+async fn read_once(
+    backend: &Backend,
+    op: &RangeOp,
+    serializable: bool,
+    turns: Option<&Turns>,
+) -> Result<Option<Read>, ReadFailure> {
+    let (keys, confirm) = (&backend.store.keys, base::step("confirm"));
+    let view = match serializable {
+        true => keys.serializable_view(op.revision).instrument(confirm).await?,
+        false => keys.view(op.revision).instrument(confirm).await?,
+    };
+    let read = async {
+        let listed = view.list(op).await?;
+        let (bytes, mut room) = (listed.value_bytes(), None);
+        // A list has had its turn.
+        if let Some(turns) = turns.filter(|_| Turns::is_large(bytes) && !is_list(op)) {
+            tokio::select! {
+                biased;
+                taken = Box::pin(turns.answer(bytes)) => room = Some(taken),
+                () = backend.clock.sleep_until(backend.clock.now() + ROOM_TIME_MAX) => return Ok(None),
+            }
+        }
+        Ok(Some(Read { newest: view.newest(), outcome: listed.load().await?, room }))
+    };
+    read.instrument(base::step("read")).await
 }
 
 /// A read that may answer with several keys.
@@ -110,9 +170,8 @@ fn is_page(op: &RangeOp) -> bool {
 #[async_trait]
 impl Kv for KvService {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let caller = request.extensions().get::<Arc<Caller>>().cloned();
-        let access = self.0.access(request.extensions());
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
+        let access = self.0.access(&extensions);
         let serializable = request.serializable;
         let op = from_proto::range(request)?;
         access.read(&op.range)?;
@@ -120,7 +179,7 @@ impl Kv for KvService {
         if !op.range.is_single() {
             own_task().await;
         }
-        let _turn = match &caller {
+        let _turn = match extensions.get::<Arc<Caller>>() {
             Some(caller) if is_list(&op) => {
                 let turn = caller.begin_list(is_page(&op), self.0.clock.as_ref()).await;
                 Some(turn.inspect_err(|_| {
@@ -131,8 +190,8 @@ impl Kv for KvService {
         };
         let backend = &self.0;
         backend.metrics.mvcc.ranges.inc();
-        let (newest, outcome) = read(&backend.store.keys, &op, serializable).await.map_err(failure::read)?;
-        sendable(to_proto::range(backend.identity().header(newest), outcome))
+        let Read { newest, outcome, room } = read(backend, &op, serializable, Turns::of(&extensions)).await?;
+        sendable(to_proto::range(backend.identity().header(newest), outcome), room)
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
@@ -142,46 +201,44 @@ impl Kv for KvService {
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let access = self.0.access(request.extensions());
+        let serializable = request.get_ref().serializable;
         let op = from_proto::range_stream(request.into_inner())?;
         access.read(&op.range)?;
         self.0.hot.read(op.range.start());
         self.0.metrics.mvcc.ranges.inc();
-        Ok(Response::new(range_stream::pieces(self.0.clone(), op)))
+        Ok(Response::new(range_stream::pieces(self.0.clone(), op, serializable)))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let access = self.0.access(request.extensions());
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         let too_large = self.0.check_size(&request);
         let put = from_proto::put(request)?;
         too_large?;
-        let outcome = self.run(&access, Txn::only(Op::Put(put))).await?;
-        Ok(Response::new(to_proto::put(&self.0.identity(), outcome)))
+        let (outcome, room) = self.run(&extensions, Txn::only(Op::Put(put))).await?;
+        Ok(in_room(Response::new(to_proto::put(&self.0.identity(), outcome)), room))
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let access = self.0.access(request.extensions());
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         let too_large = self.0.check_size(&request);
         let delete = from_proto::delete(request)?;
         too_large?;
-        let outcome = self.run(&access, Txn::only(Op::Delete(delete))).await?;
-        sendable(to_proto::delete(&self.0.identity(), outcome))
+        let (outcome, room) = self.run(&extensions, Txn::only(Op::Delete(delete))).await?;
+        sendable(to_proto::delete(&self.0.identity(), outcome), room)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let access = self.0.access(request.extensions());
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         let too_large = self.0.check_size(&request);
         let txn = from_proto::txn(request, self.0.config.max_txn_ops)?;
         if !txn.is_read_only() {
             too_large?;
         }
-        let outcome = self.run(&access, txn).await?;
-        sendable(to_proto::txn(&self.0.identity(), outcome))
+        let (outcome, room) = self.run(&extensions, txn).await?;
+        sendable(to_proto::txn(&self.0.identity(), outcome), room)
     }
 
     async fn compact(

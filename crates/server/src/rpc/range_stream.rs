@@ -25,10 +25,11 @@ const STREAM_PIECE_BYTES_MAX: usize = 512 << 10;
 type Piece = Result<RangeStreamResponse, Status>;
 
 /// The answer to `op`, in pieces.
-pub(crate) fn pieces(backend: Arc<Backend>, op: RangeOp) -> BoxStream<'static, Piece> {
+pub(crate) fn pieces(backend: Arc<Backend>, op: RangeOp, serializable: bool) -> BoxStream<'static, Piece> {
     let keys_left = if op.limit == 0 { usize::MAX } else { op.limit };
     let pieces = Pieces {
         backend,
+        serializable,
         keys_only: op.keys_only,
         count_only: op.count_only,
         revision: op.revision,
@@ -51,6 +52,7 @@ pub(crate) fn pieces(backend: Arc<Backend>, op: RangeOp) -> BoxStream<'static, P
 /// How far a stream has come.
 struct Pieces {
     backend: Arc<Backend>,
+    serializable: bool,
     keys_only: bool,
     count_only: bool,
     /// The revision that the pieces show; known from the first one on.
@@ -86,8 +88,8 @@ impl Pieces {
         let keys = &self.backend.store.keys;
         // What was the newest revision is asked once. The state at a revision never changes.
         let view = match self.newest {
-            None => keys.view(self.revision).await?,
-            Some(_) => keys.serializable_view(self.revision).await?,
+            None if !self.serializable => keys.view(self.revision).await?,
+            _ => keys.serializable_view(self.revision).await?,
         };
         self.revision = ReadRevision::At(view.revision());
         let newest = *self.newest.get_or_insert(view.newest());

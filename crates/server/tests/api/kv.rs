@@ -171,3 +171,15 @@ async fn a_restart_changes_nothing_that_was_acknowledged() {
     assert!(after.raft_term > before.raft_term);
     server.stop().await;
 }
+
+#[tokio::test]
+async fn a_negative_minimum_is_a_filter_so_that_all_keys_are_sorted() {
+    let server = TestServer::start().await;
+    for key in ["a", "b", "c", "a", "b"] {
+        server.put(key, "").await;
+    }
+    // By the revision of the last change.
+    let oldest = RangeRequest { limit: 1, sort_target: 3, min_mod_revision: -1, ..all() };
+    assert_eq!(server.pairs(oldest).await, [("c".to_owned(), String::new())]);
+    server.stop().await;
+}

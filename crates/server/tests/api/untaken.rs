@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use prost::Message;
+use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use proto::etcdserverpb::{TxnRequest, WatchCreateRequest, WatchRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::clients::{LOOK_INTERVAL, limited};
-use crate::harness::{PATIENCE, TestServer, eventually, put_of, range_of};
+use crate::harness::{PATIENCE, TestServer, eventually, op, put_of, range_of};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -20,6 +21,8 @@ const WINDOW_UPDATE: u8 = 8;
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+/// Answers of 1 MiB that are made for one client before it has taken any.
+const LARGE_AT_A_TIME: usize = 64;
 
 /// A connection that takes so many bytes of each answer, and no more.
 struct Narrow {
@@ -150,6 +153,63 @@ async fn an_answer_counts_until_all_of_it_is_taken() {
     assert!((5..=6).contains(&answered), "{answered} answers of 200 kB within 1 MiB");
     drop(narrow);
     eventually(async || server.try_put(put_of("k", "")).await.ok()).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn large_answers_are_made_as_those_before_them_are_taken() {
+    const CALLS: usize = 80;
+    let server = TestServer::start().await;
+    server.put("k", &"v".repeat(1 << 20)).await;
+    let read = range_of("k", "");
+    let txn = TxnRequest { success: vec![op(Request::RequestRange(read.clone()))], ..TxnRequest::default() };
+    for (path, message) in
+        [("/etcdserverpb.KV/Txn", message_of(&txn)), ("/etcdserverpb.KV/Range", message_of(&read))]
+    {
+        let mut narrow = Narrow::connect(server.address, 1).await;
+        for _ in 0..CALLS {
+            narrow.ask("POST", path, Some(&message)).await;
+        }
+        for _ in 0..LARGE_AT_A_TIME {
+            assert!(narrow.answered().await);
+        }
+        for _ in 0..20 {
+            // Small answers do not wait, though the client is the same.
+            server.put("other", "").await;
+        }
+        narrow.send(PING, 0, 0, &[0; 8]).await;
+        loop {
+            match narrow.frame().await {
+                (PING, ACK, _) => break,
+                (kind, ..) => assert_ne!(kind, HEADERS, "{path}: one more was made"),
+            }
+        }
+        narrow.widen(1 << 27).await;
+        for _ in LARGE_AT_A_TIME..CALLS {
+            // Between the ends of others.
+            while !narrow.answered().await {}
+        }
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_large_value_that_finds_no_room_for_long_is_refused() {
+    let server = TestServer::start().await;
+    server.put("k", &"v".repeat(1 << 20)).await;
+    let mut narrow = Narrow::connect(server.address, 1).await;
+    for _ in 0..LARGE_AT_A_TIME {
+        narrow.ask("POST", "/etcdserverpb.KV/Range", Some(&message_of(&range_of("k", "")))).await;
+        assert!(narrow.answered().await);
+    }
+    let mut client = server.kv();
+    let reading = tokio::spawn(async move { client.range(range_of("k", "")).await });
+    let has_begun =
+        async || server.get("/metrics").await.1.contains("etcd_mvcc_range_total 65").then_some(());
+    eventually(has_begun).await;
+    server.clock.advance(Duration::from_secs(5));
+    assert_eq!(reading.await.unwrap().unwrap_err().message(), "etcdserver: too many requests");
+    drop(narrow);
     server.stop().await;
 }
 

@@ -119,7 +119,7 @@ fn negative_numbers_in_a_range_are_read_as_etcd_reads_them() {
 
     let op =
         range(RangeRequest { min_mod_revision: -1, min_create_revision: -1, ..range_of("a", "") }).unwrap();
-    assert_eq!(op.filter, RangeFilter::default());
+    assert!(op.filter != RangeFilter::default() && op.filter.admits(Revision::FIRST, Revision::FIRST));
 
     for request in [
         RangeRequest { max_mod_revision: -1, ..range_of("a", "") },

@@ -1,7 +1,7 @@
 //! Requests and responses of HTTP with whole bodies, as parts of a message.
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use proto::peer as wire;
 use tonic::Status;
@@ -12,6 +12,8 @@ use crate::grpc::message::whole_answer;
 /// The request that a call stands for; the text says what is wrong with it.
 pub(super) fn request_of(call: wire::Call) -> Result<Request<Body>, String> {
     let mut request = Request::new(Body::new(Full::new(call.body)));
+    // It may go on from here by itself.
+    *request.method_mut() = Method::POST;
     *request.uri_mut() = call.path.parse().map_err(|_| format!("{:?} is no path", call.path))?;
     *request.headers_mut() = headers_from_wire(call.headers)?;
     Ok(request)
@@ -80,6 +82,7 @@ mod tests {
             body: Bytes::from_static(b"\0\0\0\0\x01x"),
         };
         let request = request_of(call).unwrap();
+        assert_eq!(request.method(), Method::POST);
         assert_eq!((request.uri().path(), request.headers()), ("/etcdserverpb.KV/Put", &said));
         assert_eq!(request.into_body().collect().await.unwrap().to_bytes(), &b"\0\0\0\0\x01x"[..]);
     }

@@ -17,6 +17,7 @@ use tracing::debug;
 
 use super::exchange::{answer_with, refusal, request_of};
 use super::{IN_MESSAGE_MAX, MESSAGE_BYTES};
+use crate::clients::Turns;
 use crate::peer::forward::FORWARDED_MAX;
 
 /// Carries out what clients have asked of other members.
@@ -29,7 +30,7 @@ pub(crate) trait ForMembers: Send + Sync {
 /// Carries out the calls of a stream side by side, until it ends. As many wait here for their answers, or answers for the
 /// member, as that one has room for.
 pub(in crate::peer) async fn serve(
-    here: Arc<dyn ForMembers>,
+    (here, turns): (Arc<dyn ForMembers>, Arc<Turns>),
     mut said: Streaming<wire::CarryOutRequest>,
     to_member: mpsc::UnboundedSender<wire::CarryOutResponse>,
     stopping: Shutdown,
@@ -61,7 +62,7 @@ pub(in crate::peer) async fn serve(
             heard = said.message(), if hears && has_room => {
                 match heard {
                     Ok(Some(wire::CarryOutRequest { calls })) => {
-                        under_way.extend(calls.into_iter().map(|call| answer(here.clone(), call)));
+                        under_way.extend(calls.into_iter().map(|call| answer(here.as_ref(), &turns, call)));
                     }
                     Ok(None) => hears = false,
                     Err(status) => return debug!(%status, "a member's stream of calls broke"),
@@ -75,10 +76,13 @@ pub(in crate::peer) async fn serve(
     }
 }
 
-async fn answer(here: Arc<dyn ForMembers>, call: wire::Call) -> wire::Answer {
+async fn answer(here: &dyn ForMembers, turns: &Arc<Turns>, call: wire::Call) -> wire::Answer {
     let number = call.number;
     match request_of(call) {
-        Ok(request) => answer_with(number, here.carry_out_for_member(request).await).await,
+        Ok(mut request) => {
+            request.extensions_mut().insert(turns.clone());
+            answer_with(number, here.carry_out_for_member(request).await).await
+        }
         Err(reason) => refusal(number, Status::invalid_argument(reason)),
     }
 }

@@ -1,0 +1,90 @@
+//! Turns for what is far larger than the request that asks for it. Calls are let in while their client has little in memory: thousands
+//! of them may be under way before the first answer counts.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::Extensions;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+
+use super::Caller;
+
+/// Reads without a limit that one client has evaluated at a time: each may hold an answer of any size before it is
+/// known how large it is. The others wait, for as long as these take.
+pub(super) const UNLIMITED_READS_MAX: usize = 32;
+/// And pages of lists: far more than a kube-apiserver asks for at a time.
+const PAGE_READS_MAX: usize = 256;
+/// An answer with fewer bytes of values is made without a turn.
+const LARGE_ANSWER_BYTES_MIN: usize = 16 << 10;
+/// The larger ones to transactions and reads of one key have so many together, until they are sent; or there is only one.
+const LARGE_ANSWERS_BYTES_MAX: u32 = 64 << 20;
+
+/// The turns of one client, or those of all clients of another server: an extension of the calls on its connection. Each is given in the order of asking.
+pub(crate) struct Turns {
+    unlimited_reads: Semaphore,
+    page_reads: Semaphore,
+    /// A permit for each byte.
+    large_answers: Arc<Semaphore>,
+}
+
+/// The room that a large answer takes, until the last clone is dropped.
+#[derive(Clone)]
+pub(crate) struct AnswerRoom {
+    _permits: Arc<OwnedSemaphorePermit>,
+}
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns {
+            unlimited_reads: Semaphore::new(UNLIMITED_READS_MAX),
+            page_reads: Semaphore::new(PAGE_READS_MAX),
+            large_answers: Arc::new(Semaphore::new(LARGE_ANSWERS_BYTES_MAX as usize)),
+        }
+    }
+}
+
+impl Turns {
+    /// Those that a call waits for; none where it has not come over a connection.
+    pub(crate) fn of(extensions: &Extensions) -> Option<&Turns> {
+        match extensions.get::<Arc<Caller>>() {
+            Some(caller) => Some(&caller.client().turns),
+            None => extensions.get::<Arc<Turns>>().map(AsRef::as_ref),
+        }
+    }
+
+    /// Whether an answer with so many bytes of values needs room.
+    pub(crate) const fn is_large(bytes: usize) -> bool {
+        bytes >= LARGE_ANSWER_BYTES_MIN
+    }
+
+    /// Waits for the turn of a read of several keys.
+    pub(crate) async fn list(&self, is_page: bool) -> SemaphorePermit<'_> {
+        let turns = if is_page { &self.page_reads } else { &self.unlimited_reads };
+        turns.acquire().await.expect("nobody closes it")
+    }
+
+    /// Waits until there is room for an answer with so many bytes of values.
+    pub(crate) async fn answer(&self, bytes: usize) -> AnswerRoom {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(LARGE_ANSWERS_BYTES_MAX);
+        let permits = self.large_answers.clone().acquire_many_owned(bytes).await.expect("nobody closes it");
+        AnswerRoom { _permits: Arc::new(permits) }
+    }
+}
+
+impl AnswerRoom {
+    /// The answer, which takes the room for as long as any part of it is in memory: in a connection, or waiting for one.
+    pub(crate) fn taken_by(self, answer: Bytes) -> Bytes {
+        Bytes::from_owner(InRoom { answer, _room: self })
+    }
+}
+
+struct InRoom {
+    answer: Bytes,
+    _room: AnswerRoom,
+}
+
+impl AsRef<[u8]> for InRoom {
+    fn as_ref(&self) -> &[u8] {
+        &self.answer
+    }
+}
