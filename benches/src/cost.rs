@@ -12,10 +12,25 @@ pub(crate) struct Cost {
     pub(crate) cpu: Duration,
     /// Resident memory, in bytes.
     pub(crate) rss_bytes: u64,
+    /// Of that, what is mapped from files. Who reads them instead has the same in the system's cache, where it does not count.
+    pub(crate) mapped_bytes: u64,
     /// The most resident memory since [`forget_peak`], in bytes.
     pub(crate) rss_peak_bytes: u64,
     /// Bytes that it caused to be written to storage.
     pub(crate) written_bytes: u64,
+}
+
+impl Cost {
+    /// Resident memory that is not mapped from files, in bytes.
+    pub(crate) fn own_bytes(&self) -> u64 {
+        self.rss_bytes.saturating_sub(self.mapped_bytes)
+    }
+
+    /// The most resident memory beyond what there was `before`, without files that were mapped since.
+    pub(crate) fn extra_bytes(&self, before: &Cost) -> u64 {
+        let mapped_since = self.mapped_bytes.saturating_sub(before.mapped_bytes);
+        self.rss_peak_bytes.saturating_sub(before.rss_bytes + mapped_since)
+    }
 }
 
 /// Linux counts CPU time in hundredths of a second here, on every architecture that it supports (`USER_HZ`).
@@ -32,6 +47,7 @@ pub(crate) fn of(pid: u32) -> io::Result<Cost> {
     Ok(Cost {
         cpu: Duration::from_millis(ticks * 1000 / TICKS_PER_SEC),
         rss_bytes: labelled(&status, "VmRSS:") * 1024,
+        mapped_bytes: labelled(&status, "RssFile:") * 1024,
         rss_peak_bytes: labelled(&status, "VmHWM:") * 1024,
         written_bytes: labelled(&io, "write_bytes:"),
     })
@@ -44,6 +60,7 @@ pub(crate) fn of_all(pids: &[u32]) -> io::Result<Cost> {
         let one = of(pid)?;
         all.cpu += one.cpu;
         all.rss_bytes += one.rss_bytes;
+        all.mapped_bytes += one.mapped_bytes;
         all.rss_peak_bytes += one.rss_peak_bytes;
         all.written_bytes += one.written_bytes;
     }
@@ -99,6 +116,13 @@ mod tests {
         let twice = of_all(&[std::process::id(), std::process::id()]).unwrap();
         assert!(twice.rss_bytes > own.rss_bytes);
         assert!(of(u32::MAX).is_err());
+    }
+
+    #[test]
+    fn a_file_that_is_mapped_meanwhile_is_no_extra_memory() {
+        let before = Cost { rss_bytes: 100, mapped_bytes: 10, ..Cost::default() };
+        let after = Cost { rss_bytes: 600, mapped_bytes: 510, rss_peak_bytes: 630, ..Cost::default() };
+        assert_eq!((after.extra_bytes(&before), after.own_bytes()), (30, 90));
     }
 
     #[test]

@@ -52,16 +52,14 @@ pub(crate) struct Driven {
     pub(crate) elapsed: Duration,
     /// The time of each operation, in microseconds. With a rate, from the moment at which it was due.
     pub(crate) latency_us: Histogram<u64>,
-    /// The same by the whole second in which it ended.
+    /// The same by the whole second in which it began, or was due.
     pub(crate) seconds: Vec<Histogram<u64>>,
 }
 
 impl Driven {
-    /// The worst 99.9th percentile of a second, in microseconds, over the seconds `from..until`. Seconds with few
-    /// operations (the last one is cut short) are left out.
+    /// The worst 99.9th percentile of a second, in microseconds, over the seconds `from..until`.
     pub(crate) fn worst_second_us(&self, from: usize, until: usize) -> u64 {
-        let full = self.seconds.iter().map(Histogram::len).max().unwrap_or(0);
-        let seconds = self.seconds.iter().take(until).skip(from).filter(|second| second.len() * 4 > full);
+        let seconds = self.seconds.iter().take(until).skip(from);
         seconds.map(|second| second.value_at_quantile(0.999)).max().unwrap_or(0)
     }
 }
@@ -144,7 +142,7 @@ impl Shared {
         self.ops.set(self.ops.get() + ops);
         self.latency_us.borrow_mut().saturating_record(micros);
         let mut seconds = self.seconds.borrow_mut();
-        let second = usize::try_from((now - self.began).as_secs())?;
+        let second = usize::try_from((began - self.began).as_secs())?;
         while seconds.len() <= second {
             seconds.push(histogram()?);
         }

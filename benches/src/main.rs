@@ -20,7 +20,7 @@ use clap::{Parser, Subcommand};
 
 use crate::connection::Error;
 
-/// The one that Orlop has: the floor is to differ from it by what it does not do, and by nothing else.
+/// The one that Orlop has: the floor is not to be dearer by its allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

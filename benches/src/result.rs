@@ -55,7 +55,7 @@ pub(crate) struct Measurement {
     pub(crate) generator_cpu_us: f64,
     /// Resident memory of the processes that answer, at the end.
     pub(crate) rss_mib: Option<f64>,
-    /// The most resident memory during the row, beyond that at its begin.
+    /// The most resident memory during the row, beyond that at its begin and files that were mapped since.
     pub(crate) rss_extra_mib: Option<f64>,
     /// Bytes written to storage, per operation.
     pub(crate) written_bytes: Option<f64>,

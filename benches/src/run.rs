@@ -156,6 +156,7 @@ async fn one(
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some(format!("not done in {} s", scale.scenario_time_max.as_secs())),
     };
+    stage.running.stop().await?;
     let (found, missing) = stage.end(scenario, failed);
     results.measurements.extend(found);
     for one in missing {

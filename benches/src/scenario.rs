@@ -38,6 +38,7 @@ enum Play {
     KubeBrain,
     Pods,
     WatchFanOut,
+    WatchIdle,
     WatchStart,
     Expiry { row: &'static str, lease_keys: u64 },
     Compaction,
@@ -202,6 +203,13 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     add("pods", about, &pods::ROWS, 2048, Play::Pods);
     let about = "from a write to the last watcher of its prefix";
     add("watchers", about, &watches::ROWS.map(|(row, ..)| row), 512, Play::WatchFanOut);
+    add(
+        "idle watchers",
+        "the memory of watchers that hear nothing",
+        &[watches::IDLE_ROW],
+        512,
+        Play::WatchIdle,
+    );
     let about = "watches that begin in the past";
     add("old watches", about, &["watch-start/1c"], 512, Play::WatchStart);
     let about = "updates while many keys expire";
@@ -210,7 +218,7 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     }
     let about = "updates while history is compacted again and again";
     add("compaction", about, &["compaction/updates"], 512, Play::Compaction);
-    let rows = ["start/clean", "start/killed"];
+    let rows = ["start/killed", "start/clean"];
     add("start", "the start of a server on many keys", &rows, 512, Play::Start);
     let about = "what each server of a fleet pays, by where clients are and who owns their keys";
     add("fleet", about, &fleet::rows(), 512, Play::Fleet);
@@ -254,6 +262,7 @@ impl Scenario {
             Play::KubeBrain => objects::kubebrain(stage, self.value_bytes).await,
             Play::Pods => pods::play(stage, self.value_bytes).await,
             Play::WatchFanOut => watches::fan_out(stage, self.value_bytes).await,
+            Play::WatchIdle => watches::idle(stage).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,
             Play::Expiry { row, lease_keys } => {
                 history::expiry(stage, row, lease_keys, self.value_bytes).await

@@ -193,6 +193,19 @@ impl Running {
         if self.is_fleet() { self.spread().await } else { Ok(()) }
     }
 
+    /// Asks those of this project's programs to stop, and waits for it: one that is built to learn from its work writes that down then.
+    pub(crate) async fn stop(&mut self) -> Result<(), Error> {
+        if matches!(self.system, System::Floor(_) | System::Orlop(_) | System::Tikv(_)) {
+            // The first one leads: no other has to.
+            for child in self.front.iter_mut().rev() {
+                if child.lives().is_ok() {
+                    child.stop(false).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Whether several servers share the store.
     pub(crate) fn is_fleet(&self) -> bool {
         matches!(self.system, System::Tikv(2..))

@@ -2,7 +2,7 @@ use std::fmt::Write as _;
 
 use super::{Measurement, Results};
 
-/// The tables of a run, one for each row, with the median of the rounds and, of throughput and CPU time, the least and
+/// The tables of a run, one for each row, with the median of the rounds and, of throughput, latency and CPU time, the least and
 /// the most. Markdown, so that it can be pasted.
 pub(crate) fn table(results: &Results) -> String {
     let mut text = String::new();
@@ -41,14 +41,14 @@ fn line(results: &Results, row: &str, system: &str) -> String {
     let median = |number: &dyn Fn(&Measurement) -> Option<f64>| {
         results.spread(row, system, number).map(|spread| spread.median)
     };
-    let millis = |number: &dyn Fn(&Measurement) -> u64| {
-        median(&|measured| Some(number(measured) as f64 / 1000.0)).map_or_else(dash, |ms| format!("{ms:.2}"))
-    };
     let whole = |number: Option<f64>| number.map_or_else(dash, |number| format!("{number:.0}"));
     let with_spread = |number: &dyn Fn(&Measurement) -> Option<f64>, digits: usize| {
         results.spread(row, system, number).map_or_else(dash, |spread| {
             format!("{:.digits$} ({:.digits$}–{:.digits$})", spread.median, spread.min, spread.max)
         })
+    };
+    let millis = |number: &dyn Fn(&Measurement) -> u64| {
+        with_spread(&|measured| Some(number(measured) as f64 / 1000.0), 2)
     };
     let store = with_spread(&|measured| measured.store_cpu_us, 1);
     let server = with_spread(&|measured| measured.server_cpu_us, 1);
@@ -95,7 +95,8 @@ mod tests {
         let missing = Missing { row: "list/paged".into(), system: "kine".into(), reason: "no time".into() };
         results.missing.push(missing);
         let text = table(&results);
-        assert!(text.contains("| orlop | 20 (10–30) | 0.00 | 0.00 | 0.00 | 2.0 (1.0–3.0) |"), "{text}");
+        let latencies = "0.00 (0.00–0.00) | ".repeat(3);
+        assert!(text.contains(&format!("| orlop | 20 (10–30) | {latencies}2.0 (1.0–3.0) |")), "{text}");
         assert!(text.contains("| objects/s 7.0 |"), "{text}");
         assert!(text.contains("| etcd | 5 (5–5) |"), "{text}");
         assert!(text.contains("list/paged, kine: no time"), "{text}");

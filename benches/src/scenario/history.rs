@@ -50,6 +50,9 @@ pub(super) async fn expiry(
     if let Some(driven) = driven {
         worst(stage, row, &driven, due);
     }
+    // What is put off until then is not felt.
+    let left = count(&stage.link, EVENTS).await?;
+    stage.extra(row, "keys left when the updates end", left as f64);
     let deadline = granted + after * EXPIRY_WAITS;
     while count(&stage.link, EVENTS).await? > 0 && SystemClock.now() < deadline {
         SystemClock.sleep_until(SystemClock.now() + Duration::from_millis(200)).await;
@@ -99,11 +102,12 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
     let objects = fill(stage, OTHERS, UPDATED_OBJECTS, value_bytes).await?;
     let every = stage.scale.compact_every;
     let quiet = every * 2;
-    let pace = Pace { clients: UPDATE_CLIENTS, time: every * 5, rate: Some(UPDATES_PER_SEC) };
+    let pace = Pace { clients: UPDATE_CLIENTS, time: every * 4, rate: Some(UPDATES_PER_SEC) };
     let (updates, link, began) = (updating(stage, &objects, pace), stage.link.clone(), SystemClock.now());
     let compactions = async {
+        SystemClock.sleep_until(began + every).await;
         let mut target = objects.newest();
-        for due in [quiet, every * 3, every * 4] {
+        for due in [quiet, every * 3] {
             SystemClock.sleep_until(began + due).await;
             let request = CompactionRequest { revision: target, physical: false };
             let _: CompactionResponse = link.connection(0)?.call(&link.compact, &request).await?;
@@ -121,11 +125,12 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
     Ok(())
 }
 
-/// The worst second before and after something began.
+/// The worst second before and after something began, of equally many: of more seconds the worst one is worse.
 fn worst(stage: &mut Stage<'_>, row: &str, driven: &Driven, begun: usize) {
     let millis = |from, until| driven.worst_second_us(from, until) as f64 / 1000.0;
     // The first second has connections and caches that are new.
-    let (quiet, busy) = (millis(1, begun), millis(begun, usize::MAX));
+    let seconds = begun.saturating_sub(1).min(driven.seconds.len().saturating_sub(begun));
+    let (quiet, busy) = (millis(begun - seconds, begun), millis(begun, begun + seconds));
     stage.extra(row, "worst p99.9 ms, quiet", quiet);
     stage.extra(row, "worst p99.9 ms, then", busy);
 }

@@ -146,11 +146,21 @@ pub(super) fn updating(
     objects: &Rc<Objects>,
     pace: Pace,
 ) -> impl Future<Output = Result<Driven, Error>> + use<> {
+    updating_until(stage, objects, pace, Rc::default())
+}
+
+/// As [`updating`], and no longer than until `is_over`.
+pub(super) fn updating_until(
+    stage: &Stage<'_>,
+    objects: &Rc<Objects>,
+    pace: Pace,
+    is_over: Rc<Cell<bool>>,
+) -> impl Future<Output = Result<Driven, Error>> + use<> {
     let (link, objects) = (stage.link.clone(), objects.clone());
     async move {
         let operation = move |turn: Turn| {
-            let objects = objects.clone();
-            async move { objects.update(&turn, pace.clients).await }
+            let (objects, is_over) = (objects.clone(), is_over.get());
+            async move { if is_over { Ok(None) } else { objects.update(&turn, pace.clients).await } }
         };
         drive(&link, pace, operation).await
     }

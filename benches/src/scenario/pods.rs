@@ -1,10 +1,12 @@
 //! Lists of all pods of a large cluster.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::FutureExt;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     RangeRequest, RangeResponse, RangeStreamResponse, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -13,7 +15,7 @@ use tokio::sync::Mutex;
 use tokio::task::LocalSet;
 
 use super::Stage;
-use super::objects::{fill, updating};
+use super::objects::{fill, updating, updating_until};
 use crate::connection::{Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{OTHERS, PODS, watch};
@@ -46,6 +48,10 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     let others = fill(stage, OTHERS, UPDATED_OBJECTS, 512).await?;
     let phase = stage.scale.phase;
     let link = stage.link.clone();
+    // No row is the first one to read them.
+    if ROWS.iter().any(|row| (row.starts_with("list") || row.starts_with("stream")) && stage.wants(row)) {
+        tokio::time::timeout(stage.scale.row_time_max, pages(&link)).await.unwrap_or(Ok(0))?;
+    }
     for (row, streamed) in [("list/alone", false), ("stream/alone", true)] {
         if stage.wants(row) {
             stage.measure(row, listing(&link, phase, streamed, pods)).await?;
@@ -66,9 +72,12 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         if !stage.wants(row) {
             continue;
         }
-        let updates = updating(stage, &others, pace);
+        // The last list may end long after the phase.
+        let (is_over, time) = (Rc::<Cell<bool>>::default(), stage.scale.scenario_time_max);
+        let updates = updating_until(stage, &others, Pace { time, ..pace }, is_over.clone());
         let lists = listing_apart(stage.running.endpoints.clone(), phase, streamed, pods);
-        let updated = std::cell::Cell::new((0.0, 0));
+        let lists = lists.inspect(|_| is_over.set(true));
+        let updated = Cell::new((0.0, 0));
         let both = async {
             let (lists, updates) = tokio::try_join!(lists, updates)?;
             let rate = updates.ops as f64 / updates.elapsed.as_secs_f64();

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use engine::{Batch, Engine};
 use engine_embedded::{Config, EmbeddedEngine};
+use tikv_client::transaction::HeartbeatOption;
 use tikv_client::{CheckLevel, TransactionClient, TransactionOptions};
 
 use super::Stage;
@@ -143,7 +144,10 @@ async fn transactions(stage: &mut Stage<'_>, records: Rc<Records>) -> Result<(),
     let operation = move |_: Turn| {
         let (client, records) = (client.clone(), records.clone());
         async move {
-            let options = TransactionOptions::new_optimistic().drop_check(CheckLevel::None);
+            // As the engine's.
+            let options = TransactionOptions::new_optimistic()
+                .drop_check(CheckLevel::None)
+                .heartbeat_option(HeartbeatOption::NoHeartbeat);
             let mut txn = client.begin_with_options(options).await?;
             for (key, value) in records.of(TXN_OBJECTS) {
                 txn.put(key.to_vec(), value.to_vec()).await?;

@@ -145,8 +145,7 @@ impl<'s> Stage<'s> {
                 store_cpu_us: store.zip(store_now).map(|(from, to)| per_op(&from, &to)),
                 generator_cpu_us: per_op(&own, &own_now),
                 rss_mib: server_now.map(|cost| cost.rss_bytes as f64 / MIB),
-                rss_extra_mib: servers
-                    .map(|(from, to)| to.rss_peak_bytes.saturating_sub(from.rss_bytes) as f64 / MIB),
+                rss_extra_mib: servers.map(|(from, to)| to.extra_bytes(&from) as f64 / MIB),
                 written_bytes: servers.map(|(from, to)| {
                     to.written_bytes.saturating_sub(from.written_bytes) as f64 / driven.ops.max(1) as f64
                 }),

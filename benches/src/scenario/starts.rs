@@ -13,7 +13,7 @@ use crate::connection::Error;
 use crate::drive::Driven;
 use crate::requests::PODS;
 
-/// After it was asked to stop, and after it was killed. The operation is the start, to the first answer.
+/// After it was killed right behind its last write, and after it was asked to stop. The operation is the start, to the first answer.
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     let keys = stage.scale.start_keys;
     for row in ["start/clean", "start/killed"] {
@@ -25,18 +25,20 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         return Ok(());
     }
     fill(stage, PODS, keys, value_bytes).await?;
-    let filled = stage.running.cost()?.map(|cost| cost.rss_bytes);
-    for (row, kill) in [("start/clean", false), ("start/killed", true)] {
+    let filled = stage.running.cost()?.unwrap_or_default();
+    for (row, kill) in [("start/killed", true), ("start/clean", false)] {
         let took = stage.restart(kill).await?;
         let cost = stage.running.cost()?;
         stage.measure(row, async { started(took) }).await?;
         stage.extra(row, "start s", took.as_secs_f64());
         stage.extra(row, "start CPU s", cost.map_or(0.0, |cost| cost.cpu.as_secs_f64()));
-        stage.extra(row, "RSS MiB when filled", filled.map_or(0.0, mib));
+        stage.extra(row, "RSS MiB when filled", mib(filled.rss_bytes));
+        stage.extra(row, "RSS MiB when filled, without files", mib(filled.own_bytes()));
+        stage.extra(row, "RSS MiB, without files", mib(cost.unwrap_or_default().own_bytes()));
         stage.extra(row, "disk MiB", stage.running.disk_bytes().map_or(0.0, mib));
     }
     give_back(stage).await?;
-    stage.extra("start/killed", "disk MiB, given back", stage.running.disk_bytes().map_or(0.0, mib));
+    stage.extra("start/clean", "disk MiB, given back", stage.running.disk_bytes().map_or(0.0, mib));
     Ok(())
 }
 

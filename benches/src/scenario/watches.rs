@@ -24,6 +24,10 @@ const PAST_OBJECTS: u64 = 5000;
 /// Objects that are updated in turn while they are watched.
 const UPDATED_OBJECTS: u64 = 1000;
 
+/// The row of [`idle`], and its watchers.
+pub(super) const IDLE_ROW: &str = "watch-idle/50000";
+const IDLE_WATCHERS: usize = 50_000;
+
 /// The rows of [`fan_out`], each with its watchers and what is written.
 pub(super) const ROWS: [(&str, usize, Written); 5] = [
     ("watch/1", 1, Written::Creates),
@@ -90,7 +94,6 @@ pub(super) async fn fan_out(stage: &mut Stage<'_>, value_bytes: usize) -> Result
         };
         let delivered =
             Rc::new(Delivered { watchers, counts: RefCell::default(), waiting: RefCell::default() });
-        let idle_bytes = stage.running.cost()?.map(|cost| cost.rss_bytes);
         let mut readers = JoinSet::new();
         let streams = watchers.min(STREAMS_MAX);
         for number in 0..streams {
@@ -98,7 +101,6 @@ pub(super) async fn fan_out(stage: &mut Stage<'_>, value_bytes: usize) -> Result
             let delivered = delivered.clone();
             readers.spawn_local(async move { read(stream, &delivered).await });
         }
-        let watched_bytes = stage.running.cost()?.map(|cost| cost.rss_bytes);
         let writes = writing(stage, (&objects, written), delivered);
         let driven = async {
             tokio::select! {
@@ -107,19 +109,42 @@ pub(super) async fn fan_out(stage: &mut Stage<'_>, value_bytes: usize) -> Result
             }
         };
         stage.measure(row, driven).await?;
-        // Of few watchers the memory is that of their connections.
-        if watchers >= 1000
-            && let (Some(idle), Some(watched)) = (idle_bytes, watched_bytes)
-        {
-            let each = watched.saturating_sub(idle) as f64 / watchers as f64;
-            stage.extra(row, "RSS KiB/watcher", each / 1024.0);
-        }
         // The keys of the next row are others: these are gone.
         readers.shutdown().await;
         stage.link = Rc::new(Link::open(&stage.running.endpoints, stage.link.connections.len()).await?);
         let gone = Pace::full(WRITERS, stage.scale.scenario_time_max);
         super::objects::deleting(stage, &objects, gone).await?;
     }
+    Ok(())
+}
+
+/// Watchers that hear nothing, on a server that has done nothing else: memory that it had freed would hide theirs. An operation is a
+/// watcher that is made, a latency is that of all on a stream.
+pub(super) async fn idle(stage: &mut Stage<'_>) -> Result<(), Error> {
+    if !stage.running.system.is_store() {
+        return Ok(());
+    }
+    let (before, streams) = (stage.running.cost()?, Rc::new(RefCell::new(Vec::new())));
+    let kept = streams.clone();
+    let operation = move |turn: Turn| {
+        let kept = kept.clone();
+        async move {
+            let number = usize::try_from(turn.number)?;
+            if number == STREAMS_MAX {
+                return Ok(None);
+            }
+            let stream = opened(&turn.link, number, IDLE_WATCHERS / STREAMS_MAX, Written::Creates).await?;
+            kept.borrow_mut().push(stream);
+            Ok(Some((IDLE_WATCHERS / STREAMS_MAX) as u64))
+        }
+    };
+    let (link, pace) = (stage.link.clone(), Pace::full(1, stage.scale.scenario_time_max));
+    stage.measure(IDLE_ROW, drive(&link, pace, operation)).await?;
+    if let Some((before, after)) = before.zip(stage.running.cost()?) {
+        let each = after.own_bytes().saturating_sub(before.own_bytes()) as f64 / IDLE_WATCHERS as f64;
+        stage.extra(IDLE_ROW, "KiB/watcher", each / 1024.0);
+    }
+    drop(streams);
     Ok(())
 }
 

@@ -1,5 +1,5 @@
-//! What a call costs that does nothing: gRPC decodes the request, and it is answered at once. No store can be cheaper
-//! on the same library.
+//! What a call costs that does nothing: gRPC decodes the request, and it is answered at once. It is served as the library
+//! does by itself: Orlop sends answers together and has no task for a short call, so that a read of it can cost less.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -19,6 +19,7 @@ use proto::spliced::{
     DeleteRangeResponse, PutResponse, RangeResponse, RangeStreamResponse, Response as Answer, ResponseOp,
     TxnResponse,
 };
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Request, Response, Status};
 
 use crate::connection::Error;
@@ -38,7 +39,7 @@ pub(crate) struct Options {
     value_bytes: usize,
 }
 
-/// Serves until it is killed.
+/// Serves until it is asked to stop.
 pub(crate) fn serve(options: &Options) -> Result<(), Error> {
     let mut runtime = match options.threads {
         1 => tokio::runtime::Builder::new_current_thread(),
@@ -49,8 +50,13 @@ pub(crate) fn serve(options: &Options) -> Result<(), Error> {
     }
     let floor = Floor { revision: AtomicI64::new(1), value: requests::value(options.value_bytes) };
     let server = tonic::transport::Server::builder().tcp_nodelay(true).add_service(KvServer::new(floor));
-    runtime.enable_all().build()?.block_on(server.serve(options.listen))?;
-    Ok(())
+    runtime.enable_all().build()?.block_on(async {
+        let mut stop = signal(SignalKind::terminate())?;
+        tokio::select! {
+            served = server.serve(options.listen) => Ok(served?),
+            _ = stop.recv() => Ok(()),
+        }
+    })
 }
 
 struct Floor {
