@@ -8,6 +8,7 @@ mod bench;
 mod browser;
 mod context;
 mod deny;
+mod dist;
 mod fuzz;
 mod profile;
 mod report;
@@ -59,6 +60,8 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Build the fastest program: twice, learning from the bench in between (needs Go and `rustup component add llvm-tools`)
+    Dist,
     /// Leave flame graphs of the server at the bench's loads (needs perf)
     Profile(profile::ProfileArgs),
     /// Check the rules of the house: file sizes, leftovers, paths, links
@@ -105,6 +108,7 @@ fn main() -> ExitCode {
         Command::Fuzz(args) => told(fuzz::command(&context, &args)),
         Command::Tikv(args) => told(tikv::run(&context, &args)),
         Command::Bench { args } => told(bench::command(&context, &args)),
+        Command::Dist => told(dist::command(&context)),
         Command::Profile(args) => told(profile::command(&context, &args)),
         Command::Tidy => told(tidy::run(&context)),
     };
