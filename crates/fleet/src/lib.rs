@@ -15,8 +15,8 @@ mod members;
 
 pub use asks::{Asks, NotAsked, asks};
 pub use link::{
-    Connection, Link, LinkDriver, LinkSettings, Peer, PeerUrl, PeerUrlError, Secure, Stream, Unsent,
-    introduction, link,
+    CLUSTER_HEADER, Connection, Link, LinkDriver, LinkSettings, Peer, PeerUrl, PeerUrlError, Secure, Stream,
+    Unsent, introduction, link,
 };
 pub use member::{Member, member_id};
 pub use members::{Members, Refused};

@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
-pub use introduction::introduction;
+pub use introduction::{CLUSTER_HEADER, introduction};
 pub use url::{PeerUrl, PeerUrlError};
 
 /// How long a connection may take to come about.

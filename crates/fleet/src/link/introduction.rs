@@ -6,18 +6,19 @@ use http::{HeaderMap, HeaderName};
 use super::Peer;
 use crate::member::member_id;
 
-const CLUSTER: HeaderName = HeaderName::from_static("orlop-cluster-id");
+/// The header that names the store which a member serves.
+pub const CLUSTER_HEADER: HeaderName = HeaderName::from_static("orlop-cluster-id");
 const MEMBER: HeaderName = HeaderName::from_static("orlop-member-id");
 
 /// The headers with which the member called `name` answers a `GET /`, the first request on each connection.
 pub fn introduction(cluster_id: u64, name: &str) -> HeaderMap {
-    HeaderMap::from_iter([(CLUSTER, cluster_id.into()), (MEMBER, member_id(cluster_id, name).into())])
+    HeaderMap::from_iter([(CLUSTER_HEADER, cluster_id.into()), (MEMBER, member_id(cluster_id, name).into())])
 }
 
 /// Says what is wrong when somebody else than `peer` has answered. One of an earlier version does not say who it is.
 pub(super) fn check(answer: &HeaderMap, cluster_id: u64, peer: &Peer) -> Result<(), String> {
     let number = |name| answer.get(name)?.to_str().ok()?.parse::<u64>().ok();
-    let Some((cluster, member)) = number(CLUSTER).zip(number(MEMBER)) else { return Ok(()) };
+    let Some((cluster, member)) = number(CLUSTER_HEADER).zip(number(MEMBER)) else { return Ok(()) };
     // Where a leader should be, heartbeats find that, and end this process when it stays so.
     let is_told_later = cluster != cluster_id && peer.term > 0;
     if member == member_id(cluster_id, &peer.name) || is_told_later {

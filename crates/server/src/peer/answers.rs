@@ -1,5 +1,6 @@
 //! Answers between members that clients never see.
 
+use fleet::CLUSTER_HEADER;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use tonic::body::Body;
 use tonic::metadata::MetadataValue;
@@ -8,8 +9,6 @@ use tonic::{Code, Status};
 /// The one asked has done nothing, because it does not lead.
 const NOT_LEADING: HeaderName = HeaderName::from_static(NOT_LEADING_NAME);
 const NOT_LEADING_NAME: &str = "orlop-not-leading";
-/// The store that the caller serves.
-const CLUSTER: HeaderName = HeaderName::from_static("orlop-cluster-id");
 
 /// The leader passes a call on that another member has forwarded.
 const PASSED_ON: HeaderName = HeaderName::from_static("orlop-passed-on");
@@ -42,7 +41,7 @@ pub(super) fn wrong_cluster() -> Response<Body> {
 
 /// Marks a call as forwarded by a member of this cluster.
 pub(super) fn mark(headers: &mut HeaderMap, cluster_id: u64) {
-    headers.insert(CLUSTER, HeaderValue::from(cluster_id));
+    headers.insert(CLUSTER_HEADER, HeaderValue::from(cluster_id));
 }
 
 /// Marks a call as passed on by the leader.
@@ -57,7 +56,7 @@ pub(super) fn was_passed_on(headers: &HeaderMap) -> bool {
 
 /// The cluster whose member forwarded a call.
 pub(super) fn cluster_of(headers: &HeaderMap) -> Option<u64> {
-    headers.get(CLUSTER)?.to_str().ok()?.parse().ok()
+    headers.get(CLUSTER_HEADER)?.to_str().ok()?.parse().ok()
 }
 
 #[cfg(test)]
