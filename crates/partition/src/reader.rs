@@ -247,9 +247,9 @@ impl View {
         let mut rest = Some(range.clone());
         while let Some(range) = rest {
             let limits = ChunkLimits { keys_max: usize::MAX, bytes_max: usize::MAX, keys_only: true };
-            let page = self.page(&range, limits).await?;
-            count += page.found.len();
-            rest = page.rest;
+            let Page { found, rest: after } = self.page(&range, limits).await?;
+            (count, rest) = (count + found.len(), after);
+            drop(found);
             if rest.is_some() {
                 tokio::task::yield_now().await;
             }

@@ -3,14 +3,15 @@ use std::sync::Arc;
 
 use base::{BeginOnDrop, Clock, Random, Shutdown, Supervisor};
 use engine::{Engine, ReadError};
+use futures_util::future::OptionFuture;
 use model::Revision;
 use partition::Store;
 use proto::etcdserverpb::ResponseHeader;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Extensions, Status};
 use watch::Hub;
 
-use crate::clients::Caller;
+use crate::clients::{Caller, Turns};
 use crate::config::Config;
 use crate::convert::to_proto::Identity;
 use crate::error::EtcdError;
@@ -69,6 +70,22 @@ impl Backend {
                 }
             },
         }
+    }
+
+    /// Waits for the turn of a call that goes over many keys, and for its client to have room: see [`Caller::begin_list`]. Another server
+    /// takes its answers at once.
+    pub(crate) async fn begin_list<'a>(
+        &self,
+        extensions: &'a Extensions,
+        is_page: bool,
+    ) -> Result<Option<SemaphorePermit<'a>>, Status> {
+        let Some(caller) = extensions.get::<Arc<Caller>>() else {
+            return Ok(OptionFuture::from(Turns::of(extensions).map(|turns| turns.list(is_page))).await);
+        };
+        let turn = caller.begin_list(is_page, self.clock.as_ref()).await;
+        turn.map(Some).inspect_err(|_| {
+            self.metrics.clients.refused_calls.inc();
+        })
     }
 
     /// The header of an answer at `revision`.

@@ -18,7 +18,7 @@ use super::answer::{brings_little, in_room, sendable};
 use super::range_stream;
 use crate::admission::cost_bytes;
 use crate::backend::Backend;
-use crate::clients::{AnswerRoom, Caller, ROOM_TIME_MAX, Turns};
+use crate::clients::{AnswerRoom, ROOM_TIME_MAX, Turns};
 use crate::convert::{from_proto, to_proto};
 use crate::error::EtcdError;
 use crate::failure;
@@ -176,19 +176,12 @@ impl Kv for KvService {
         let op = from_proto::range(request)?;
         access.read(&op.range)?;
         self.0.hot.read(op.range.start());
+        let (backend, mut _turn) = (&self.0, None);
         if !op.range.is_single() {
             own_task().await;
+            // A count holds no more than a page does.
+            _turn = backend.begin_list(&extensions, op.count_only || is_page(&op)).await?;
         }
-        let _turn = match extensions.get::<Arc<Caller>>() {
-            Some(caller) if is_list(&op) => {
-                let turn = caller.begin_list(is_page(&op), self.0.clock.as_ref()).await;
-                Some(turn.inspect_err(|_| {
-                    self.0.metrics.clients.refused_calls.inc();
-                })?)
-            }
-            _ => None,
-        };
-        let backend = &self.0;
         backend.metrics.mvcc.ranges.inc();
         let Read { newest, outcome, room } = read(backend, &op, serializable, Turns::of(&extensions)).await?;
         sendable(to_proto::range(backend.identity().header(newest), outcome), room)
@@ -200,13 +193,13 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let access = self.0.access(request.extensions());
-        let serializable = request.get_ref().serializable;
-        let op = from_proto::range_stream(request.into_inner())?;
+        let (_, extensions, request) = request.into_parts();
+        let (access, serializable) = (self.0.access(&extensions), request.serializable);
+        let op = from_proto::range_stream(request)?;
         access.read(&op.range)?;
         self.0.hot.read(op.range.start());
         self.0.metrics.mvcc.ranges.inc();
-        Ok(Response::new(range_stream::pieces(self.0.clone(), op, serializable)))
+        Ok(Response::new(range_stream::pieces(self.0.clone(), extensions, op, serializable)))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

@@ -115,8 +115,9 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let access = self.0.access(request.extensions());
-        let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        let (_, extensions, LeaseTimeToLiveRequest { id, keys }) = request.into_parts();
+        let access = self.0.access(&extensions);
+        let _turn = if keys { self.0.begin_list(&extensions, false).await? } else { None };
         let header = self.0.newest_header();
         let lease = LeaseId(id);
         access.ask()?;
@@ -144,6 +145,7 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let access = self.0.access(request.extensions());
         access.ask()?;
+        let _turn = self.0.begin_list(request.extensions(), false).await?;
         let leases = self.0.leases.list().await?;
         for lease in &leases {
             access.read_lease(*lease, &self.0.store.keys)?;

@@ -129,6 +129,7 @@ impl Maintenance for MaintenanceService {
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         self.0.access(request.extensions()).administer()?;
+        let _turn = self.0.begin_list(request.extensions(), false).await?;
         let begun = self.0.clock.now();
         let hash = hash::of_everything(&self.0.store).await.map_err(failure::read)?;
         self.0.metrics.maintenance.hash_secs.observe(self.0.clock.now().saturating_sub(begun));
@@ -137,10 +138,11 @@ impl Maintenance for MaintenanceService {
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
         self.0.access(request.extensions()).administer()?;
-        let at = match request.into_inner().revision {
+        let at = match request.get_ref().revision {
             ..=0 => ReadRevision::Latest,
             revision => ReadRevision::At(Revision::new(revision)),
         };
+        let _turn = self.0.begin_list(request.extensions(), false).await?;
         let begun = self.0.clock.now();
         let hash = hash::of_keys(&self.0.store, at).await.map_err(failure::read)?;
         self.0.metrics.maintenance.hash_keys_secs.observe(self.0.clock.now().saturating_sub(begun));

@@ -10,7 +10,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use model::{KeyRange, RangeOp, ReadRevision};
 use partition::{ChunkLimits, ReadFailure};
 use proto::spliced::{RangeResponse, RangeStreamResponse};
-use tonic::Status;
+use tonic::{Extensions, Status};
 
 use super::kv::READS_MAX;
 use crate::backend::Backend;
@@ -25,10 +25,16 @@ const STREAM_PIECE_BYTES_MAX: usize = 512 << 10;
 type Piece = Result<RangeStreamResponse, Status>;
 
 /// The answer to `op`, in pieces.
-pub(crate) fn pieces(backend: Arc<Backend>, op: RangeOp, serializable: bool) -> BoxStream<'static, Piece> {
+pub(crate) fn pieces(
+    backend: Arc<Backend>,
+    extensions: Extensions,
+    op: RangeOp,
+    serializable: bool,
+) -> BoxStream<'static, Piece> {
     let keys_left = if op.limit == 0 { usize::MAX } else { op.limit };
     let pieces = Pieces {
         backend,
+        extensions: Arc::new(extensions),
         serializable,
         keys_only: op.keys_only,
         count_only: op.count_only,
@@ -52,6 +58,8 @@ pub(crate) fn pieces(backend: Arc<Backend>, op: RangeOp, serializable: bool) -> 
 /// How far a stream has come.
 struct Pieces {
     backend: Arc<Backend>,
+    /// Those of the call, which say whose it is.
+    extensions: Arc<Extensions>,
     serializable: bool,
     keys_only: bool,
     count_only: bool,
@@ -69,6 +77,12 @@ struct Pieces {
 impl Pieces {
     async fn next(&mut self) -> Option<Piece> {
         let rest = self.rest.take()?;
+        let extensions = self.extensions.clone();
+        // Each piece is a page: a client may have many streams, and take nothing.
+        let _turn = match self.backend.begin_list(&extensions, true).await {
+            Ok(turn) => turn,
+            Err(refused) => return Some(Err(refused)),
+        };
         let is_newest = self.revision == ReadRevision::Latest;
         let mut piece = self.read(rest.clone()).await;
         for _ in 1..READS_MAX {

@@ -6,12 +6,14 @@ use std::time::Duration;
 use prost::Message;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{TxnRequest, WatchCreateRequest, WatchRequest};
+use proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::clients::{LOOK_INTERVAL, limited};
-use crate::harness::{PATIENCE, TestServer, eventually, op, put_of, range_of};
+use crate::harness::{PATIENCE, TestServer, all, eventually, op, put_of, range_of};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -46,15 +48,23 @@ impl Narrow {
         self.stream.write_all(&frame).await.unwrap();
     }
 
-    /// Begins a request.
+    /// Sends a request.
     async fn ask(&mut self, method: &str, path: &str, message: Option<&[u8]>) {
+        let stream = self.begin(method, path, message.is_some()).await;
+        if let Some(message) = message {
+            self.send(DATA, END_STREAM, stream, message).await;
+        }
+    }
+
+    /// Sends the headers of a request. Returns its stream.
+    async fn begin(&mut self, method: &str, path: &str, has_message: bool) -> u32 {
         let mut fields = Vec::new();
         for (name, value) in [
             (":method", method),
             (":scheme", "http"),
             (":path", path),
             (":authority", "x"),
-            ("content-type", if message.is_some() { "application/grpc" } else { "text/plain" }),
+            ("content-type", if has_message { "application/grpc" } else { "text/plain" }),
         ] {
             // As it stands, and not to be remembered.
             fields.push(0);
@@ -65,11 +75,9 @@ impl Narrow {
         }
         let stream = self.next;
         self.next += 2;
-        let end = if message.is_none() { END_STREAM } else { 0 };
+        let end = if has_message { 0 } else { END_STREAM };
         self.send(HEADERS, END_HEADERS | end, stream, &fields).await;
-        if let Some(message) = message {
-            self.send(DATA, END_STREAM, stream, message).await;
-        }
+        stream
     }
 
     /// Waits until the next answer begins, and says whether there is more of it: there is nothing else of a refusal.
@@ -210,6 +218,55 @@ async fn a_large_value_that_finds_no_room_for_long_is_refused() {
     server.clock.advance(Duration::from_secs(5));
     assert_eq!(reading.await.unwrap().unwrap_err().message(), "etcdserver: too many requests");
     drop(narrow);
+    server.stop().await;
+}
+
+/// They were let in while the client had room.
+#[tokio::test]
+async fn calls_about_many_keys_that_end_late_are_not_answered_beyond_the_clients_room() {
+    const CALLS: usize = 30;
+    let server = TestServer::start_with(limited(|limits| limits.bytes_per_client_max = 1 << 20)).await;
+    let lease =
+        server.lease().lease_grant(LeaseGrantRequest { ttl: 1000, id: 1 }).await.unwrap().into_inner().id;
+    server.try_put(PutRequest { lease, ..put_of(&"k".repeat(200_000), "") }).await.unwrap();
+    for (path, message) in [
+        ("/etcdserverpb.KV/RangeStream", message_of(&all())),
+        (
+            "/etcdserverpb.Lease/LeaseTimeToLive",
+            message_of(&LeaseTimeToLiveRequest { id: lease, keys: true }),
+        ),
+    ] {
+        let mut narrow = Narrow::connect(server.address, 1).await;
+        let mut streams = Vec::new();
+        for _ in 0..CALLS {
+            streams.push(narrow.begin("POST", path, true).await);
+        }
+        let let_others_work = async || {
+            for _ in 0..20 {
+                assert_eq!(server.get("/livez").await.0, "HTTP/1.1 200 OK");
+            }
+        };
+        for &stream in &streams {
+            // The message is let in, and the call is carried out when it ends.
+            narrow.send(DATA, 0, stream, &message).await;
+        }
+        let_others_work().await;
+        for stream in streams {
+            narrow.send(DATA, END_STREAM, stream, &[]).await;
+        }
+        let_others_work().await;
+        narrow.send(PING, 0, 0, &[0; 8]).await;
+        let mut begun = 0;
+        loop {
+            match narrow.frame().await {
+                (PING, ACK, _) => break,
+                (kind, ..) => begun += usize::from(kind == DATA),
+            }
+        }
+        assert!((4..=6).contains(&begun), "{path}: {begun} answers of 200 kB within 1 MiB");
+        drop(narrow);
+        eventually(async || server.try_put(put_of("other", "")).await.ok()).await;
+    }
     server.stop().await;
 }
 

@@ -76,14 +76,17 @@ async fn the_leader_is_asked_once_for_all_pieces_and_not_for_serializable_ones()
     follower.ask_through(authority.clone());
     let server = server(follower, world(3));
     let answer: Vec<Piece> =
-        pieces(server.shared.backend.clone(), RangeOp::of(KeyRange::all()), false).collect().await;
+        pieces(server.shared.backend.clone(), Extensions::new(), RangeOp::of(KeyRange::all()), false)
+            .collect()
+            .await;
     let keys = answer.iter().map(|piece| piece.as_ref().unwrap().range_response.as_ref().unwrap().kvs.len());
     assert_eq!((answer.len() > 3, keys.sum()), (true, 100));
     assert_eq!(authority.asked.load(Ordering::Relaxed), 1);
 
     // It answers no more.
-    let stream =
-        |serializable| pieces(server.shared.backend.clone(), RangeOp::of(KeyRange::all()), serializable);
+    let stream = |serializable| {
+        pieces(server.shared.backend.clone(), Extensions::new(), RangeOp::of(KeyRange::all()), serializable)
+    };
     assert!(stream(true).all(async |piece| piece.is_ok()).await);
     assert!(stream(false).all(async |piece| piece.is_err()).await);
 }
