@@ -95,7 +95,7 @@ Where a fleet on TiKV ends, by a calculation over measured costs. [A test](../be
 
 ## What an operation costs
 
-CPU µs of each server: creates and reads of 512 B, 300 clients, 12 partitions, on the in-memory TiKV server of the tests. The
+CPU µs of each server: creates and reads of 512 B, 300 clients, 12 partitions, on the TiKV server of the tests. The
 machine has 2 cores; `--release`, medians of three rounds with 2 servers:
 
 | who | for | µs |

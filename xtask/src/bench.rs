@@ -1,14 +1,18 @@
 //! Builds what is measured and what measures, and starts it.
 
 use crate::context::{Context, run};
-use crate::steps;
+use crate::{dist, steps};
 
 /// Measures with these arguments; they come behind the paths, so that they win.
-pub(crate) fn command(context: &Context, args: &[String]) -> Result<(), String> {
+pub(crate) fn command(context: &Context, trained: bool, args: &[String]) -> Result<(), String> {
     // As what runs in earnest, and the floor in the same way.
-    let build = ["build", "--profile", "dist", "--package", "orlop", "--package", "orlop-bench", "--locked"];
-    run(&mut context.cargo(&build))?;
-    let built = context.target.join("dist");
+    let built = if trained {
+        dist::build(context)?;
+        dist::programs(context)
+    } else {
+        run(&mut context.cargo(&dist::BUILD))?;
+        context.target.join("dist")
+    };
     let wants_nothing_else = args.iter().any(|arg| arg == "--list" || arg == "--help" || arg == "-h");
     if !wants_nothing_else {
         steps::reference(context)?;

@@ -9,10 +9,14 @@ use std::process::Command;
 use crate::context::{Context, output, run};
 use crate::steps;
 
+/// What cargo is told to build the program and the bench, each as one piece.
+pub(crate) const BUILD: [&str; 8] =
+    ["build", "--profile", "dist", "--package", "orlop", "--package", "orlop-bench", "--locked"];
+
 /// Systems of the bench, and the rows that they learn from. What none of them does is compiled to be small instead of fast.
 const TRAINING: [(&str, &str); 3] = [
     (
-        "orlop,floor",
+        "orlop,orlop-100,floor",
         "create/512b-1c,update/512b-1c,create/512b-300c,update/512b-300c,get/512b-300c,delete/512b-300c,update/2k-16c,get/2k-16c",
     ),
     (
@@ -81,10 +85,9 @@ fn merger(sysroot: &Path, host: &str) -> Result<PathBuf, String> {
 
 /// Compiles with a flag for all crates, and answers where the programs are. With the target named, build scripts do not get the flag.
 fn compile(context: &Context, dir: &Path, host: &str, flag: &str) -> Result<PathBuf, String> {
-    let build = ["build", "--profile", "dist", "--package", "orlop", "--package", "orlop-bench", "--locked"];
-    let mut cargo = context.cargo(&build);
+    let mut cargo = context.cargo(&BUILD);
     cargo.args(["--target", host]).env("CARGO_TARGET_DIR", dir).env("CARGO_ENCODED_RUSTFLAGS", flag);
-    // With what a debugger needs each of the two takes half as long again.
+    // What a debugger needs is most of the program, and much of the compiler's time.
     run(cargo.env("CARGO_PROFILE_DIST_DEBUG", "none"))?;
     Ok(dir.join(host).join("dist"))
 }

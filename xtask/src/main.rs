@@ -53,9 +53,12 @@ enum Command {
     },
     /// Look for inputs that break what parses bytes from outside or from disk, or replay one
     Fuzz(fuzz::FuzzArgs),
-    /// Measure Orlop beside etcd, kine and others: `cargo xtask bench --help` says how
+    /// Measure Orlop beside etcd, kine and others: `cargo xtask bench --help` says how; with --trained first, what `dist` builds
     #[command(disable_help_flag = true)]
     Bench {
+        /// As the first argument: measure what `cargo xtask dist` builds
+        #[arg(long)]
+        trained: bool,
         /// Arguments of the measuring
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
@@ -107,7 +110,7 @@ fn main() -> ExitCode {
         Command::Protocol { args } => told(steps::check_protocol(&context, &args)),
         Command::Fuzz(args) => told(fuzz::command(&context, &args)),
         Command::Tikv(args) => told(tikv::run(&context, &args)),
-        Command::Bench { args } => told(bench::command(&context, &args)),
+        Command::Bench { trained, args } => told(bench::command(&context, trained, &args)),
         Command::Dist => told(dist::command(&context)),
         Command::Profile(args) => told(profile::command(&context, &args)),
         Command::Tidy => told(tidy::run(&context)),
