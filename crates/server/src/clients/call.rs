@@ -120,6 +120,13 @@ impl Caller {
         Ok(turn)
     }
 
+    /// Waits until the client has room, however long that takes.
+    pub(crate) async fn room(&self, clock: &dyn Clock) {
+        while !self.client().has_room(0) {
+            clock.sleep_until(clock.now() + ROOM_AGAIN_AFTER).await;
+        }
+    }
+
     /// The log names the client, seldom: the first time, the second, fourth, eighth.
     pub(super) fn refuse(&self) -> Status {
         let Client { limits, calls, bytes, refused, .. } = self.client().as_ref();

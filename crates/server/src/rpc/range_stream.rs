@@ -10,10 +10,12 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use model::{KeyRange, RangeOp, ReadRevision};
 use partition::{ChunkLimits, ReadFailure};
 use proto::spliced::{RangeResponse, RangeStreamResponse};
+use tokio::sync::SemaphorePermit;
 use tonic::{Extensions, Status};
 
 use super::kv::READS_MAX;
 use crate::backend::Backend;
+use crate::clients::Caller;
 use crate::failure;
 
 /// The first piece has at most so many keys, so that the client has something early, as in etcd.
@@ -78,8 +80,7 @@ impl Pieces {
     async fn next(&mut self) -> Option<Piece> {
         let rest = self.rest.take()?;
         let extensions = self.extensions.clone();
-        // Each piece is a page: a client may have many streams, and take nothing.
-        let _turn = match self.backend.begin_list(&extensions, true).await {
+        let _turn = match self.wait(&extensions).await {
             Ok(turn) => turn,
             Err(refused) => return Some(Err(refused)),
         };
@@ -96,6 +97,18 @@ impl Pieces {
             piece = self.read(rest.clone()).await;
         }
         Some(piece.map(|piece| RangeStreamResponse { range_response: Some(piece) }).map_err(failure::read))
+    }
+
+    /// Waits until the next piece may be read: a client may have many streams, and take nothing. The first one is a page as any other.
+    /// A stream that is under way is not refused, and takes no turn: it may not be polled for long, and would keep that.
+    async fn wait<'a>(&self, extensions: &'a Extensions) -> Result<Option<SemaphorePermit<'a>>, Status> {
+        if self.newest.is_none() {
+            return self.backend.begin_list(extensions, true).await;
+        }
+        if let Some(caller) = extensions.get::<Arc<Caller>>() {
+            caller.room(self.backend.clock.as_ref()).await;
+        }
+        Ok(None)
     }
 
     async fn read(&mut self, range: KeyRange) -> Result<RangeResponse, ReadFailure> {

@@ -221,6 +221,50 @@ async fn a_large_value_that_finds_no_room_for_long_is_refused() {
     server.stop().await;
 }
 
+#[tokio::test]
+async fn a_stream_that_is_under_way_waits_for_room_however_long_others_take_it() {
+    const KEYS: usize = 10;
+    const VALUE_BYTES: usize = 300_000;
+    let server = TestServer::start_with(limited(|limits| limits.bytes_per_client_max = 1 << 20)).await;
+    for key in 0..KEYS {
+        server.put(&format!("k{key}"), &"v".repeat(VALUE_BYTES)).await;
+    }
+    // One piece of it is made, and then an answer that takes all room.
+    let [mut stream, mut narrow] =
+        [Narrow::connect(server.address, 1).await, Narrow::connect(server.address, 1).await];
+    stream.ask("POST", "/etcdserverpb.KV/RangeStream", Some(&message_of(&all()))).await;
+    while stream.frame().await.0 != DATA {}
+    narrow.ask("POST", "/etcdserverpb.KV/Range", Some(&message_of(&all()))).await;
+    assert!(narrow.answered().await);
+    stream.widen(1 << 24).await;
+    let reading = tokio::spawn(async move {
+        let mut bytes = 0;
+        loop {
+            match stream.frame().await {
+                (DATA, _, more) => bytes += more,
+                (HEADERS, ..) => return bytes,
+                _ => {}
+            }
+        }
+    });
+    let has_turn = async || {
+        server.clock.advance(Duration::from_millis(100));
+        assert_eq!(server.get("/livez").await.0, "HTTP/1.1 200 OK");
+    };
+    for _ in 0..200 {
+        has_turn().await;
+    }
+    assert!(!reading.is_finished());
+    drop(narrow);
+    eventually(async || {
+        has_turn().await;
+        reading.is_finished().then_some(())
+    })
+    .await;
+    assert!(reading.await.unwrap() > KEYS * VALUE_BYTES);
+    server.stop().await;
+}
+
 /// They were let in while the client had room.
 #[tokio::test]
 async fn calls_about_many_keys_that_end_late_are_not_answered_beyond_the_clients_room() {
