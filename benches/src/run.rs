@@ -50,6 +50,9 @@ pub(crate) struct Options {
     /// frame pointers: `cargo xtask profile` builds one)
     #[arg(long, value_name = "DIR")]
     profile: Option<PathBuf>,
+    /// Fail when a row is missing
+    #[arg(long)]
+    strict: bool,
     /// Compare with the result of an earlier run
     #[arg(long, value_name = "FILE")]
     against: Option<PathBuf>,
@@ -108,6 +111,9 @@ async fn measure(options: Options) -> Result<(), Error> {
         say(&compare(&earlier, &results))?;
     }
     say(&format!("in {}: result.json, result.md, result.svg{sizes}", options.dir.display()))?;
+    if let Some(missing) = results.missing.first().filter(|_| options.strict) {
+        return Err(format!("{} is missing on {}: {}", missing.row, missing.system, missing.reason).into());
+    }
     let Some(graphs) = options.profile else { return Ok(()) };
     say(&format!("in {}, a directory for each system: flame graphs, ROW.svg", graphs.display()))?;
     match results.missing.first() {

@@ -2,9 +2,9 @@
 //! ways are common (profile-guided optimization, as in the rustc book). A request goes through a great deal of code once, so that what
 //! counts is how close together that lies.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
 
 use crate::context::{Context, output, run};
 use crate::steps;
@@ -50,7 +50,10 @@ pub(crate) fn build(context: &Context) -> Result<(), String> {
     let dir = programs(context);
     let learning = compile(context, &dir.join("learning"), &host, "-Cprofile-generate")?;
     let profile = dir.join("orlop.profdata");
-    if ["orlop", "orlop-bench"].iter().any(|name| is_older(&profile, &learning.join(name))) {
+    // This program has the loads.
+    let teachers =
+        [learning.join("orlop"), learning.join("orlop-bench"), env::current_exe().unwrap_or_default()];
+    if teachers.iter().any(|teacher| is_older(&profile, teacher)) {
         let counts = dir.join("counts");
         train(context, &learning, &counts)?;
         run(Command::new(merger).args(["merge", "--output"]).arg(&profile).arg(&counts))?;
@@ -99,7 +102,7 @@ fn train(context: &Context, learning: &Path, counts: &Path) -> Result<(), String
     }
     for (systems, loads) in TRAINING {
         let mut bench = Command::new(learning.join("orlop-bench"));
-        bench.args(["run", "--quick", "--rounds", "1", "--system", systems, "--load", loads]);
+        bench.args(["run", "--quick", "--strict", "--rounds", "1", "--system", systems, "--load", loads]);
         bench
             .arg("--orlop")
             .arg(learning.join("orlop"))

@@ -39,7 +39,8 @@ pub(super) async fn expiry(
     let after = stage.scale.expiry_after;
     leased(stage, lease_keys, value_bytes).await?;
     let quiet = after.saturating_sub(SystemClock.now() - granted);
-    if quiet < Duration::from_secs(2) {
+    // Else its worst second would be one of fewer than those of others.
+    if quiet < after / 2 + Duration::from_secs(2) {
         stage.note(row, "it is too slow to write the keys before they expire");
         return Ok(());
     }

@@ -149,17 +149,17 @@ pub(super) fn updating(
     updating_until(stage, objects, pace, Rc::default())
 }
 
-/// As [`updating`], and no longer than until `is_over`.
+/// As [`updating`], and no more turns than `turns_max`, once that is known.
 pub(super) fn updating_until(
     stage: &Stage<'_>,
     objects: &Rc<Objects>,
     pace: Pace,
-    is_over: Rc<Cell<bool>>,
+    turns_max: Rc<Cell<Option<u64>>>,
 ) -> impl Future<Output = Result<Driven, Error>> + use<> {
     let (link, objects) = (stage.link.clone(), objects.clone());
     async move {
         let operation = move |turn: Turn| {
-            let (objects, is_over) = (objects.clone(), is_over.get());
+            let (objects, is_over) = (objects.clone(), turns_max.get().is_some_and(|max| turn.number >= max));
             async move { if is_over { Ok(None) } else { objects.update(&turn, pace.clients).await } }
         };
         drive(&link, pace, operation).await

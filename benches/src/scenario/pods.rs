@@ -5,6 +5,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
+use base::{Clock, SystemClock};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -73,10 +74,13 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
             continue;
         }
         // The last list may end long after the phase.
-        let (is_over, time) = (Rc::<Cell<bool>>::default(), stage.scale.scenario_time_max);
-        let updates = updating_until(stage, &others, Pace { time, ..pace }, is_over.clone());
+        let (due, time) = (Rc::<Cell<Option<u64>>>::default(), stage.scale.scenario_time_max);
+        let updates = updating_until(stage, &others, Pace { time, ..pace }, due.clone());
         let lists = listing_apart(stage.running.endpoints.clone(), phase, streamed, pods);
-        let lists = lists.inspect(|_| is_over.set(true));
+        let began = SystemClock.now();
+        // Those that are held up by then are still made: they are the slowest.
+        let lists = lists
+            .inspect(|_| due.set(Some(((SystemClock.now() - began).as_secs_f64() * UPDATES_PER_SEC) as u64)));
         let updated = Cell::new((0.0, 0));
         let both = async {
             let (lists, updates) = tokio::try_join!(lists, updates)?;
