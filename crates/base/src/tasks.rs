@@ -155,8 +155,9 @@ impl Supervisor {
         let mut handles = self.handles.lock();
         if handles.len() == handles.capacity() {
             handles.retain(|handle| !handle.is_finished());
-            // So that a task costs the same however many there are.
+            // Room for as many again: a task costs the same however many there are, and a burst is not remembered.
             let running = handles.len();
+            handles.shrink_to(2 * running);
             handles.reserve(running);
         }
         handles.push(task.abort_handle());
@@ -237,6 +238,18 @@ mod tests {
         supervisor.shutdown().begun().await;
         assert!(supervisor.drain(Duration::from_secs(30)).await);
         assert_eq!(supervisor.failure().unwrap().reason, "it panicked: broken");
+    }
+
+    #[tokio::test]
+    async fn tasks_that_have_ended_are_forgotten_also_after_a_burst() {
+        let supervisor = Supervisor::new(Shutdown::new());
+        let spawn = || supervisor.spawn("request", TaskKind::Request, async { Ok::<_, String>(()) });
+        (0..1000).for_each(|_| spawn());
+        for _ in 0..1000 {
+            supervisor.all_ended().await;
+            spawn();
+        }
+        assert!(supervisor.handles.lock().len() < 10);
     }
 
     #[tokio::test]
