@@ -11,22 +11,19 @@ mod program;
 mod proxy;
 
 use base::{PlantedBug, is_found_by};
-use clients::{free_address, get, pause, put, wanting_a_leader};
+use clients::{get, pause, put, wanting_a_leader};
 use cluster::Cluster;
 use members::{Member, PATIENT, members};
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::watch_client::WatchClient;
-use proxy::Proxy;
+use proxy::start_behind_proxy_with;
 use rustix::process::Signal;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_whose_answer_is_lost_between_servers_happens_once() {
-    let (cluster, peer) = (Cluster::start(), free_address());
-    let network = Proxy::start(peer.clone()).await;
-    let advertised = format!("--advertise-peer-urls=http://{}", network.address);
-    let leader = Member::start_at(&cluster, ("a", "http"), peer, &[PATIENT, &advertised]);
-    leader.ready().await;
+    let cluster = Cluster::start();
+    let (leader, network) = start_behind_proxy_with(&cluster, "a", &[PATIENT]).await;
     let other = Member::start_with(&cluster, "b", &[PATIENT]);
     other.ready().await;
     let (to_leader, to_other) = (leader.connect().await, other.connect().await);

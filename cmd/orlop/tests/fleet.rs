@@ -36,7 +36,7 @@ use proto::etcdserverpb::{
 };
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{JoinRequest, Refusal};
-use proxy::Proxy;
+use proxy::start_behind_proxy_with;
 use rustix::process::Signal;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
@@ -708,11 +708,8 @@ async fn a_leader_whose_address_belongs_to_another_cluster_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_has_met_another_server_at_the_leaders_address_connects_again() {
-    let (cluster, peer) = (Cluster::start(), free_address());
-    let name = Proxy::start(peer.clone()).await;
-    let advertised = format!("--advertise-peer-urls=http://{}", name.address);
-    let leader = Member::start_at(&cluster, ("a", "http"), peer, &[PATIENT, &advertised]);
-    leader.ready().await;
+    let cluster = Cluster::start();
+    let (leader, name) = start_behind_proxy_with(&cluster, "a", &[PATIENT]).await;
     let other = Member::start_with(&cluster, "b", &[PATIENT]);
     other.ready().await;
     let term = leader.status().await.raft_term;

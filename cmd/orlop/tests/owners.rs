@@ -31,7 +31,7 @@ use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
-use proxy::Proxy;
+use proxy::{Proxy, start_behind_proxy_with};
 use rustix::process::Signal;
 use tonic::{Code, Status};
 use writers::{Written, all_events, check, never, unknown, writers};
@@ -419,16 +419,6 @@ async fn an_owner_that_is_cut_off_from_the_leader_loses_its_partitions_though_bo
 /// A server that the others reach through a proxy.
 async fn start_behind_proxy(cluster: &Cluster, name: &str) -> (Member, Proxy) {
     start_behind_proxy_with(cluster, name, &[SPLITS]).await
-}
-
-async fn start_behind_proxy_with(cluster: &Cluster, name: &str, arguments: &[&str]) -> (Member, Proxy) {
-    let peer = free_address();
-    let proxy = Proxy::start(peer.clone()).await;
-    let advertised = format!("--advertise-peer-urls=http://{}", proxy.address);
-    let arguments = [arguments, &[&advertised]].concat();
-    let member = Member::start_at(cluster, (name, "http"), peer, &arguments);
-    member.ready().await;
-    (member, proxy)
 }
 
 /// Two servers with three partitions each, of which the others reach the second one through a proxy.

@@ -12,6 +12,10 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
+use crate::clients::free_address;
+use crate::cluster::Cluster;
+use crate::members::Member;
+
 /// Passes on what comes to its address, as long as it is not cut.
 pub struct Proxy {
     /// Where it is reached.
@@ -69,6 +73,17 @@ impl Proxy {
         self.network.send_replace(Network::Whole(times));
         self.is_deaf.store(false, Ordering::SeqCst);
     }
+}
+
+/// Starts a server that the others reach through a proxy, with further arguments, and waits until it is ready.
+pub async fn start_behind_proxy_with(cluster: &Cluster, name: &str, arguments: &[&str]) -> (Member, Proxy) {
+    let peer = free_address();
+    let proxy = Proxy::start(peer.clone()).await;
+    let advertised = format!("--advertise-peer-urls=http://{}", proxy.address);
+    let arguments = [arguments, &[&advertised]].concat();
+    let member = Member::start_at(cluster, (name, "http"), peer, &arguments);
+    member.ready().await;
+    (member, proxy)
 }
 
 async fn accept(

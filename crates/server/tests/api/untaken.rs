@@ -103,6 +103,18 @@ impl Narrow {
         tokio::time::timeout(PATIENCE, reading).await.expect("the server has something to say")
     }
 
+    /// Kind and length of the frames that come before the answer to a ping.
+    async fn frames_so_far(&mut self) -> Vec<(u8, usize)> {
+        self.send(PING, 0, 0, &[0; 8]).await;
+        let mut frames = Vec::new();
+        loop {
+            match self.frame().await {
+                (PING, ACK, _) => return frames,
+                (kind, _, bytes) => frames.push((kind, bytes)),
+            }
+        }
+    }
+
     /// Takes so many bytes more of each answer.
     async fn widen(&mut self, bytes: u32) {
         for stream in std::iter::once(0).chain((1..self.next).step_by(2)) {
@@ -185,12 +197,8 @@ async fn large_answers_are_made_as_those_before_them_are_taken() {
             // Small answers do not wait, though the client is the same.
             server.put("other", "").await;
         }
-        narrow.send(PING, 0, 0, &[0; 8]).await;
-        loop {
-            match narrow.frame().await {
-                (PING, ACK, _) => break,
-                (kind, ..) => assert_ne!(kind, HEADERS, "{path}: one more was made"),
-            }
+        for (kind, _) in narrow.frames_so_far().await {
+            assert_ne!(kind, HEADERS, "{path}: one more was made");
         }
         narrow.widen(1 << 27).await;
         for _ in LARGE_AT_A_TIME..CALLS {
@@ -299,14 +307,7 @@ async fn calls_about_many_keys_that_end_late_are_not_answered_beyond_the_clients
             narrow.send(DATA, END_STREAM, stream, &[]).await;
         }
         let_others_work().await;
-        narrow.send(PING, 0, 0, &[0; 8]).await;
-        let mut begun = 0;
-        loop {
-            match narrow.frame().await {
-                (PING, ACK, _) => break,
-                (kind, ..) => begun += usize::from(kind == DATA),
-            }
-        }
+        let begun = narrow.frames_so_far().await.iter().filter(|&&(kind, _)| kind == DATA).count();
         assert!((4..=6).contains(&begun), "{path}: {begun} answers of 200 kB within 1 MiB");
         drop(narrow);
         eventually(async || server.try_put(put_of("other", "")).await.ok()).await;
@@ -335,15 +336,8 @@ async fn an_event_is_made_for_a_stream_when_the_client_has_room() {
     for _ in 0..20 {
         has_turn().await;
     }
-    narrow.send(PING, 0, 0, &[0; 8]).await;
-    let mut begun = 0;
-    loop {
-        match narrow.frame().await {
-            (PING, ACK, _) => break,
-            (DATA, _, bytes) => begun += usize::from(bytes > 100),
-            _ => {}
-        }
-    }
+    let begun =
+        narrow.frames_so_far().await.iter().filter(|&&(kind, bytes)| kind == DATA && bytes > 100).count();
     assert!((4..=7).contains(&begun), "{begun} events of 200 kB within 1 MiB");
 
     narrow.widen(1 << 24).await;

@@ -119,7 +119,13 @@ fn negative_numbers_in_a_range_are_read_as_etcd_reads_them() {
 
     let op =
         range(RangeRequest { min_mod_revision: -1, min_create_revision: -1, ..range_of("a", "") }).unwrap();
-    assert!(op.filter != RangeFilter::default() && op.filter.admits(Revision::FIRST, Revision::FIRST));
+    let from_the_first = RangeFilter {
+        mod_revision_min: Revision::FIRST,
+        create_revision_min: Revision::FIRST,
+        ..RangeFilter::default()
+    };
+    assert_eq!(op.filter, from_the_first);
+    assert!(op.filter.admits(Revision::FIRST, Revision::FIRST));
 
     for request in [
         RangeRequest { max_mod_revision: -1, ..range_of("a", "") },
