@@ -10,8 +10,11 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Method, Request, Uri, header};
 use prost::Message;
 use proto::codec::{PREFIX_BYTES, framed};
+use rustls::pki_types::ServerName;
 use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 /// Anything that ends a run.
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -44,6 +47,21 @@ const WINDOW_BYTES: u32 = 1 << 30;
 /// Calls of one connection at a time, above every number of clients that a load has.
 const STREAMS_MAX: usize = 4096;
 
+/// Where a server listens.
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    /// "host:port".
+    pub(crate) address: String,
+    /// None: in the clear.
+    pub(crate) tls: Option<TlsConnector>,
+}
+
+impl Endpoint {
+    pub(crate) fn url(&self) -> String {
+        format!("{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.address)
+    }
+}
+
 /// One connection to a server. Its methods may be called by many tasks at a time.
 #[derive(Clone)]
 pub(crate) struct Connection {
@@ -56,10 +74,19 @@ pub(crate) struct Connection {
 pub(crate) struct Path(Uri, HeaderMap);
 
 impl Connection {
-    /// Connects to `address` ("host:port"). The connection ends when it is dropped.
-    pub(crate) async fn open(address: &str) -> Result<Connection, Error> {
-        let stream = TcpStream::connect(address).await?;
+    /// Connects. The connection ends when it is dropped.
+    pub(crate) async fn open(endpoint: &Endpoint) -> Result<Connection, Error> {
+        let stream = TcpStream::connect(&endpoint.address).await?;
         stream.set_nodelay(true)?;
+        let Some(tls) = &endpoint.tls else { return Connection::over(stream, endpoint.url()).await };
+        let name = ServerName::from(stream.peer_addr()?.ip());
+        Connection::over(tls.connect(name, stream).await?, endpoint.url()).await
+    }
+
+    async fn over(
+        stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+        origin: String,
+    ) -> Result<Connection, Error> {
         // As Go's client does it: what many callers have for one connection shares a system call.
         let (stream, mut outbox) = base::outbox(stream);
         let (sender, connection) = h2::client::Builder::new()
@@ -73,7 +100,7 @@ impl Connection {
             let connection = pin!(connection.map_err(io::Error::other));
             let _ = outbox.drive(connection, || false).await;
         });
-        Ok(Connection { sender, origin: format!("http://{address}") })
+        Ok(Connection { sender, origin })
     }
 
     /// Prepares calls of `method`, such as "etcdserverpb.KV/Txn".
@@ -194,11 +221,11 @@ pub(crate) struct Link {
 
 impl Link {
     /// Opens `count` connections, to each of the endpoints in turn.
-    pub(crate) async fn open(endpoints: &[String], count: usize) -> Result<Link, Error> {
+    pub(crate) async fn open(endpoints: &[Endpoint], count: usize) -> Result<Link, Error> {
         let mut connections = Vec::with_capacity(count);
         for number in 0..count.max(1) {
-            let address = endpoints.get(number % endpoints.len().max(1)).ok_or("there is no endpoint")?;
-            connections.push(Connection::open(address).await?);
+            let endpoint = endpoints.get(number % endpoints.len().max(1)).ok_or("there is no endpoint")?;
+            connections.push(Connection::open(endpoint).await?);
         }
         let first = connections.first().ok_or("there is no connection")?;
         let kv = |method: &str| first.path(&format!("etcdserverpb.KV/{method}"));

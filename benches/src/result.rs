@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::connection::Error;
 pub(crate) use against::compare;
-pub(crate) use growth::growth;
+pub(crate) use growth::{Over, growth};
 pub(crate) use plot::plot;
 pub(crate) use table::table;
 

@@ -8,9 +8,9 @@ use clap::Args;
 
 use crate::connection::Error;
 use crate::cost;
-use crate::result::{Results, compare, growth, plot, table};
+use crate::result::{Over, Results, compare, growth, plot, table};
 use crate::scenario::{self, Rows, Scale, Scenario, Stage};
-use crate::system::{DEFAULT, Programs, System};
+use crate::system::{DEFAULT, DEFAULT_FLEETS, Programs, System};
 
 /// What to measure, and how.
 #[derive(Debug, Args)]
@@ -25,6 +25,7 @@ pub(crate) struct Options {
     #[arg(long)]
     quick: bool,
     /// Systems, of floor, floor-one-thread, orlop (and orlop-100: with so many partitions), etcd, kine, tikv-1 (and tikv-2, ...: so many front ends)
+    /// [default: all but orlop-N; fleets of 1 to 3 in some rows only]
     #[arg(long = "system", value_delimiter = ',', value_name = "NAME", value_parser = System::parse)]
     systems: Vec<System>,
     /// One more system, which runs already, as NAME=http://HOST:PORT or NAME=http://HOST:PORT,PID (its process, for
@@ -40,6 +41,9 @@ pub(crate) struct Options {
     /// Connections, each shared by an equal part of the clients
     #[arg(long, default_value_t = 10)]
     connections: usize,
+    /// Serve and call by TLS, with a certificate at both ends, as kubeadm has it; also between the servers of a fleet
+    #[arg(long, conflicts_with = "peers")]
+    tls: bool,
     /// Also the size of five million keys (of rows that begin with size-)
     #[arg(long)]
     five_million: bool,
@@ -60,8 +64,8 @@ pub(crate) struct Options {
     programs: Programs,
 }
 
-/// Runs it all, and leaves `result.json`, `result.md` and `result.svg` in the directory, and `sizes.svg` where loads were
-/// measured on stores of different sizes.
+/// Runs it all, and leaves `result.json`, `result.md` and `result.svg` in the directory, and `sizes.svg` and `partitions.svg`
+/// where loads were measured on stores of different sizes, or in different numbers of partitions.
 pub(crate) fn run(options: Options) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = tokio::task::LocalSet::new();
@@ -90,11 +94,12 @@ async fn measure(options: Options) -> Result<(), Error> {
     rows.must_exist(&scenarios)?;
     std::fs::create_dir_all(&options.dir)?;
     let (load, processors) = cost::machine();
-    let mut results = Results::new(scale.to_string(), load, processors);
+    let mut results =
+        Results::new(format!("{scale}{}", if options.tls { ", by TLS" } else { "" }), load, processors);
     let chosen = scenarios.iter().filter(|scenario| scenario.rows.iter().any(|row| rows.want(row)));
     for scenario in chosen {
         for round in 0..scale.rounds {
-            for system in systems(&options, round) {
+            for system in systems(&options, scenario, round) {
                 one(&options, &scale, &rows, scenario, &system, round, &mut results).await?;
             }
         }
@@ -105,12 +110,15 @@ async fn measure(options: Options) -> Result<(), Error> {
     let text = table(&results);
     std::fs::write(options.dir.join("result.md"), &text)?;
     plot(&results, &options.dir.join("result.svg"))?;
-    let sizes = if growth(&results, &options.dir.join("sizes.svg"))? { ", sizes.svg" } else { "" };
+    let mut files = vec!["result.json", "result.md", "result.svg"];
+    for (file, over) in [("sizes.svg", Over::Keys), ("partitions.svg", Over::Partitions)] {
+        files.extend(growth(&results, over, &options.dir.join(file))?.then_some(file));
+    }
     say(&text)?;
     if let Some(earlier) = earlier {
         say(&compare(&earlier, &results))?;
     }
-    say(&format!("in {}: result.json, result.md, result.svg{sizes}", options.dir.display()))?;
+    say(&format!("in {}: {}", options.dir.display(), files.join(", ")))?;
     if let Some(missing) = results.missing.first().filter(|_| options.strict) {
         return Err(format!("{} is missing on {}: {}", missing.row, missing.system, missing.reason).into());
     }
@@ -127,10 +135,12 @@ async fn measure(options: Options) -> Result<(), Error> {
 }
 
 /// The systems of a round, each round beginning with another, so that none is always behind the same.
-fn systems(options: &Options, round: usize) -> Vec<System> {
+fn systems(options: &Options, scenario: &Scenario, round: usize) -> Vec<System> {
     let mut systems = options.systems.clone();
     if systems.is_empty() && options.peers.is_empty() {
-        systems = DEFAULT.iter().filter_map(|name| System::parse(name).ok()).collect();
+        let fleets = DEFAULT_FLEETS.iter().filter(|_| scenario.is_for_fleets());
+        systems = DEFAULT.iter().chain(fleets).filter_map(|name| System::parse(name).ok()).collect();
+        systems.retain(|system| !scenario.needs_fleet() || system.is_fleet());
     }
     systems.extend(options.peers.iter().cloned());
     let by = round % systems.len().max(1);
@@ -151,7 +161,7 @@ async fn one(
     let dir = tempfile::tempdir_in(&options.dir)?;
     let name = system.name();
     progress(&format!("{} on {name}, round {}", scenario.name, round + 1));
-    let running = system.start(&options.programs, dir.path(), scenario.value_bytes).await?;
+    let running = system.start(&options.programs, dir.path(), scenario.value_bytes, options.tls).await?;
     let mut stage = Stage::new(running, options.connections, scale, rows, round).await?;
     if let (0, Some(dir)) = (round, &options.profile) {
         stage.profile_into(dir.join(&name));
@@ -199,4 +209,30 @@ fn say(text: &str) -> std::io::Result<()> {
 #[expect(clippy::print_stderr, reason = "how far it has come is for people, not part of the result")]
 fn progress(text: &str) {
     eprintln!("{text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    /// Who is measured in a row, with these arguments.
+    fn measured(row: &str, arguments: &[&str]) -> String {
+        let matches =
+            Options::augment_args(Command::new("run").no_binary_name(true)).get_matches_from(arguments);
+        let scenarios = scenario::all(&Scale::full());
+        let scenario = scenarios.iter().find(|scenario| scenario.rows.iter().any(|its| its == row)).unwrap();
+        let systems = systems(&Options::from_arg_matches(&matches).unwrap(), scenario, 0);
+        systems.iter().map(System::name).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn unless_systems_are_named_fleets_have_some_rows_and_some_rows_have_fleets_alone() {
+        let alone = DEFAULT.join(" ");
+        assert_eq!(measured("create/512b-300c", &[]), format!("{alone} tikv-1 tikv-2 tikv-3"));
+        assert_eq!(measured("start/killed", &[]), alone);
+        assert_eq!(measured("takeover/killed", &[]), "tikv-2 tikv-3");
+        assert_eq!(measured("start/killed", &["--system=tikv-4"]), "tikv-4");
+    }
 }

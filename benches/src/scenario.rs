@@ -253,6 +253,20 @@ pub(crate) fn listed(scenarios: &[Scenario]) -> String {
 }
 
 impl Scenario {
+    /// Whether fleets play it without being named. The others would measure the TiKV server of the tests, and take hours.
+    pub(crate) fn is_for_fleets(&self) -> bool {
+        match self.play {
+            Play::Objects { clients } => clients == objects::MANY && self.value_bytes == 512,
+            Play::NodeLeases | Play::KubeBrain | Play::WatchFanOut | Play::Raw => true,
+            _ => self.needs_fleet(),
+        }
+    }
+
+    /// Whether one server alone has none of its rows.
+    pub(crate) fn needs_fleet(&self) -> bool {
+        matches!(self.play, Play::Fleet | Play::Takeover { .. })
+    }
+
     /// Plays it. The first error ends it.
     pub(crate) async fn run(&self, stage: &mut Stage<'_>) -> Result<(), Error> {
         match self.play {

@@ -1,10 +1,11 @@
 //! The systems that are compared: what starts them, each time fresh, and what they cost.
 
+mod arguments;
 mod child;
 pub(crate) mod floor;
+mod tls;
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,10 +13,11 @@ use base::{Clock, SystemClock};
 use proto::etcdserverpb::RangeResponse;
 use proto::operator::{ListRequest, ListResponse, MoveRequest, MoveResponse, Partition};
 
-use crate::connection::{Connection, Error};
+use crate::connection::{Connection, Endpoint, Error};
 use crate::cost::{self, Cost};
 use crate::requests;
 use child::Child;
+use tls::Tls;
 
 /// Where the programs are.
 #[derive(Clone, Debug, clap::Args)]
@@ -53,6 +55,8 @@ pub(crate) enum System {
 
 /// Those that are compared unless others are named.
 pub(crate) const DEFAULT: [&str; 5] = ["floor", "floor-one-thread", "orlop", "etcd", "kine"];
+/// And beside them, in the scenarios that are for fleets.
+pub(crate) const DEFAULT_FLEETS: [&str; 3] = ["tikv-1", "tikv-2", "tikv-3"];
 
 /// The most partitions that can be asked for: as many as there are namespaces in a load.
 const PARTITIONS_MAX: usize = 1000;
@@ -117,23 +121,30 @@ impl System {
         *self != System::Kine
     }
 
+    /// Whether several servers share the store.
+    pub(crate) fn is_fleet(&self) -> bool {
+        matches!(self, System::Tikv(2..))
+    }
+
     /// Whether it keeps what is written to it.
     pub(crate) fn is_store(&self) -> bool {
         !matches!(self, System::Floor(_))
     }
 
-    /// Starts it on an empty store in `dir`, and waits until it answers.
+    /// Starts it on an empty store in `dir`, and waits until it answers. With `by_tls` it serves by TLS alone.
     pub(crate) async fn start(
         &self,
         programs: &Programs,
         dir: &Path,
         value_bytes: usize,
+        by_tls: bool,
     ) -> Result<Running, Error> {
         let mut running = Running {
             system: self.clone(),
             programs: programs.clone(),
             dir: dir.to_path_buf(),
             endpoints: Vec::new(),
+            tls: by_tls.then(|| Tls::new(dir)).transpose()?,
             value_bytes,
             store: None,
             front: Vec::new(),
@@ -148,8 +159,8 @@ pub(crate) struct Running {
     pub(crate) system: System,
     programs: Programs,
     dir: PathBuf,
-    /// Where it listens, as "host:port".
-    pub(crate) endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<Endpoint>,
+    tls: Option<Tls>,
     value_bytes: usize,
     /// What stores for it, in a process of its own.
     store: Option<Child>,
@@ -164,7 +175,7 @@ const START_POLL: Duration = Duration::from_millis(5);
 impl Running {
     async fn start(&mut self) -> Result<(), Error> {
         if let System::Peer { address, .. } = &self.system {
-            self.endpoints = vec![address.clone()];
+            self.endpoints = vec![Endpoint { address: address.clone(), tls: None }];
             return self.answers().await;
         }
         let count = if let System::Tikv(count) = self.system { count } else { 1 };
@@ -174,8 +185,8 @@ impl Running {
         };
         self.endpoints.clear();
         for number in 0..count {
-            let address = free_address()?;
-            let args = self.arguments(&address, number, pd.as_deref())?;
+            let endpoint = self.free_endpoint()?;
+            let args = self.arguments(&endpoint, number, pd.as_deref())?;
             let program = match &self.system {
                 System::Floor(_) => std::env::current_exe()?,
                 System::Etcd => self.programs.etcd.clone(),
@@ -183,14 +194,14 @@ impl Running {
                 _ => self.programs.orlop.clone(),
             };
             self.front.push(Child::start(&program, &args, &self.dir, &format!("front-{number}"))?);
-            self.endpoints.push(address);
+            self.endpoints.push(endpoint);
             if number == 0 {
                 // Of a fleet, the first one leads.
                 self.answers().await?;
             }
         }
         self.answers().await?;
-        if self.is_fleet() { self.spread().await } else { Ok(()) }
+        if self.system.is_fleet() { self.spread().await } else { Ok(()) }
     }
 
     /// Asks those of this project's programs to stop, and waits for it: one that is built to learn from its work writes that down then.
@@ -204,11 +215,6 @@ impl Running {
             }
         }
         Ok(())
-    }
-
-    /// Whether several servers share the store.
-    pub(crate) fn is_fleet(&self) -> bool {
-        matches!(self.system, System::Tikv(2..))
     }
 
     /// Waits until every server owns some of the partitions.
@@ -268,75 +274,12 @@ impl Running {
         Err("the TiKV server does not say where its PD is".into())
     }
 
-    fn arguments(&self, address: &str, number: usize, pd: Option<&str>) -> Result<Vec<String>, Error> {
-        let url = format!("http://{address}");
-        let data = self.dir.join(format!("data-{number}"));
-        let flag = |name: &str, value: &str| format!("--{name}={value}");
-        let text = data.display().to_string();
-        Ok(match &self.system {
-            System::Floor(threads) => vec![
-                "floor".into(),
-                flag("listen", address),
-                flag("threads", &threads.to_string()),
-                flag("value-bytes", &self.value_bytes.to_string()),
-            ],
-            System::Etcd => {
-                let peer = format!("http://{}", free_address()?);
-                vec![
-                    flag("data-dir", &text),
-                    flag("listen-client-urls", &url),
-                    flag("advertise-client-urls", &url),
-                    flag("listen-peer-urls", &peer),
-                    flag("initial-advertise-peer-urls", &peer),
-                    flag("initial-cluster", &format!("default={peer}")),
-                    flag("log-level", "error"),
-                    // As a large cluster sets it; the default refuses writes at 2 GiB.
-                    flag("quota-backend-bytes", &(8_u64 << 30).to_string()),
-                ]
-            }
-            System::Kine => {
-                std::fs::create_dir_all(&data)?;
-                // As its defaults, but that each transaction is synced, as everywhere else here.
-                let settings = "_journal_mode=WAL&_busy_timeout=30000&_synchronous=FULL&_txlock=immediate\
-                                &_stmt_cache_size=20&cache=shared";
-                vec![
-                    flag("endpoint", &format!("sqlite://{text}/state.db?{settings}")),
-                    flag("listen-address", &format!("tcp://{address}")),
-                    flag("metrics-bind-address", "0"),
-                ]
-            }
-            _ => {
-                let mut args =
-                    vec!["serve".into(), flag("listen-client-urls", &url), flag("log-level", "warn")];
-                match pd {
-                    Some(pd) => {
-                        let peer = format!("http://{}", free_address()?);
-                        let (name, splits) = (server_name(number), splits(PARTITIONS));
-                        let flags = [
-                            ("engine", "tikv"),
-                            ("pd-endpoints", pd),
-                            ("listen-peer-urls", &peer),
-                            ("name", &name),
-                            ("initial-partition-splits", &splits),
-                        ];
-                        args.extend(flags.map(|(name, value)| flag(name, value)));
-                    }
-                    None => args.push(flag("data-dir", &text)),
-                }
-                if let System::Orlop(count @ 2..) = self.system {
-                    args.push(flag("initial-partition-splits", &splits(count as u64 - 1)));
-                }
-                args
-            }
-        })
-    }
-
     /// Waits until every endpoint answers a read.
     async fn answers(&mut self) -> Result<(), Error> {
         let deadline = SystemClock.now() + START_TIME_MAX;
-        for address in &self.endpoints {
+        for endpoint in &self.endpoints {
             loop {
-                let failed = match answers(address).await {
+                let failed = match answers(endpoint).await {
                     Ok(()) => break,
                     Err(error) => error,
                 };
@@ -344,8 +287,8 @@ impl Running {
                     child.lives()?;
                 }
                 if SystemClock.now() > deadline {
-                    let name = self.system.name();
-                    return Err(format!("{name} does not answer at {address}: {failed}").into());
+                    let (name, url) = (self.system.name(), endpoint.url());
+                    return Err(format!("{name} does not answer at {url}: {failed}").into());
                 }
                 SystemClock.sleep_until(SystemClock.now() + START_POLL).await;
             }
@@ -412,8 +355,8 @@ impl Running {
     }
 }
 
-async fn answers(address: &str) -> Result<(), Error> {
-    let connection = Connection::open(address).await?;
+async fn answers(endpoint: &Endpoint) -> Result<(), Error> {
+    let connection = Connection::open(endpoint).await?;
     let path = connection.path("etcdserverpb.KV/Range")?;
     let request = requests::get("/registry/health".into());
     let call = connection.call::<_, RangeResponse>(&path, &request);
@@ -426,27 +369,13 @@ fn server_name(number: usize) -> String {
     format!("front-{number}")
 }
 
-/// Partitions that the pods of a load are in, in equal parts.
-const PARTITIONS: u64 = 12;
-
-/// Where they begin, when the pods are in so many.
-fn splits(partitions: u64) -> String {
-    let begins = (0..partitions).map(|part| requests::PODS.begin_of_part(part, partitions));
-    begins.collect::<Vec<_>>().join(",")
-}
-
-/// An address that nobody listens on now.
-fn free_address() -> Result<String, Error> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn every_system_has_the_name_by_which_it_is_found() {
-        for name in DEFAULT.into_iter().chain(["tikv-1", "tikv-3", "orlop-100"]) {
+        for name in DEFAULT.into_iter().chain(DEFAULT_FLEETS).chain(["orlop-100"]) {
             assert_eq!(System::parse(name).unwrap().name(), name);
         }
         assert!(System::parse("tikv-0").is_err() && System::parse("consul").is_err());

@@ -107,6 +107,18 @@ async fn the_floor_and_orlop_are_measured_side_by_side_and_compared_with_an_earl
     running.drain().await.unwrap();
 }
 
+#[tokio::test]
+async fn a_run_by_tls_is_answered_and_says_so() {
+    let results = tempfile::tempdir().unwrap();
+    let dir = format!("--dir={}", results.path().display());
+    let arguments =
+        ["--tls", "--strict", "--load=get/512b-1c", "--rounds=1", "--seconds=0.1", "--system=floor", &dir];
+    let ran = bench(&arguments.map(str::to_owned)).await;
+    assert!(ran.status.success(), "{}", text(&ran.stderr));
+    let said = text(&ran.stdout);
+    assert!(said.contains("| floor |") && said.contains("by TLS"), "{said}");
+}
+
 /// Profiles the floor with this program in the place of perf.
 async fn profile_with(perf: &str, results: &Path) -> Output {
     // Nothing may be carried out from where temporary files are.

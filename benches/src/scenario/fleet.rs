@@ -28,7 +28,7 @@ pub(super) fn rows() -> Vec<&'static str> {
 
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     let endpoints = stage.running.endpoints.clone();
-    let Some(other) = endpoints.get(OTHER).filter(|_| stage.running.is_fleet()) else {
+    let Some(other) = endpoints.get(OTHER).filter(|_| stage.running.system.is_fleet()) else {
         rows().into_iter().for_each(|row| stage.note(row, "it has one server"));
         return Ok(());
     };

@@ -17,7 +17,7 @@ use tokio::task::LocalSet;
 
 use super::Stage;
 use super::objects::{fill, updating, updating_until};
-use crate::connection::{Error, Link, Stream};
+use crate::connection::{Endpoint, Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{OTHERS, PODS, watch};
 
@@ -119,7 +119,7 @@ pub(super) fn listing(
 /// As [`listing`], with a connection and a thread of its own, as another program would. Else the answers to others would wait here,
 /// behind a page and while that is decoded, and it would count as the server's time.
 async fn listing_apart(
-    endpoints: Vec<String>,
+    endpoints: Vec<Endpoint>,
     time: Duration,
     streamed: bool,
     pods: u64,
@@ -178,7 +178,8 @@ async fn stream(link: &Link) -> Result<u64, Error> {
     Ok(found)
 }
 
-fn counting(
+/// Clients that count all pods.
+pub(super) fn counting(
     link: &Rc<Link>,
     time: Duration,
     pods: u64,
@@ -201,7 +202,10 @@ fn counting(
 
 /// What every consistent list from kube-apiserver's cache costs the store: a read that tells the newest revision, then
 /// a request to the watch for its progress.
-fn probing(link: &Rc<Link>, time: Duration) -> impl Future<Output = Result<Driven, Error>> + use<> {
+pub(super) fn probing(
+    link: &Rc<Link>,
+    time: Duration,
+) -> impl Future<Output = Result<Driven, Error>> + use<> {
     let link = link.clone();
     async move {
         let mut streams = Vec::new();

@@ -2,12 +2,16 @@
 
 use super::Stage;
 use super::objects::{MANY, creating, deleting, fill, reading, updating};
-use super::pods::listing;
+use super::pods::{counting, listing, probing};
+use super::watches::{Written, watched};
 use crate::connection::Error;
 use crate::drive::Pace;
 use crate::requests::PODS;
 
-pub(super) const PHASES: [&str; 5] = ["list", "get", "update", "create", "delete"];
+pub(super) const PHASES: [&str; 9] =
+    ["list", "stream", "count", "probe", "get", "update", "watch", "create", "delete"];
+/// Of the updates of all pods, each with the value before.
+const WATCHERS: usize = 100;
 
 /// The name of a size: 10k, 1m.
 pub(super) fn name(keys: u64) -> String {
@@ -28,8 +32,13 @@ pub(super) async fn play(stage: &mut Stage<'_>, keys: u64, value_bytes: usize) -
         if !stage.wants(&row) {
             continue;
         }
+        let link = stage.link.clone();
         match phase {
-            "list" => stage.measure(&row, listing(&stage.link.clone(), pace.time, false, keys)).await?,
+            "list" => stage.measure(&row, listing(&link, pace.time, false, keys)).await?,
+            "stream" => stage.measure(&row, listing(&link, pace.time, true, keys)).await?,
+            "count" => stage.measure(&row, counting(&link, pace.time, keys)).await?,
+            "probe" => stage.measure(&row, probing(&link, pace.time)).await?,
+            "watch" => watched(stage, &row, WATCHERS, (&objects, Written::Updates)).await.map(|()| None)?,
             "get" => stage.measure(&row, reading(stage, &objects, pace, false)).await?,
             "update" => stage.measure(&row, updating(stage, &objects, pace)).await?,
             "create" => stage.measure(&row, creating(stage, &objects, pace)).await?,

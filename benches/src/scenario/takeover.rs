@@ -29,7 +29,7 @@ pub(super) async fn play(
     is_killed: bool,
     value_bytes: usize,
 ) -> Result<(), Error> {
-    if !stage.running.is_fleet() {
+    if !stage.running.system.is_fleet() {
         stage.note(row, "it has one server");
         return Ok(());
     }

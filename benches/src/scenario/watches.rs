@@ -92,29 +92,39 @@ pub(super) async fn fan_out(stage: &mut Stage<'_>, value_bytes: usize) -> Result
             Written::Creates => Objects::none(PODS, value_bytes),
             Written::Updates => fill(stage, PODS, UPDATED_OBJECTS, value_bytes).await?,
         };
-        let delivered =
-            Rc::new(Delivered { watchers, counts: RefCell::default(), waiting: RefCell::default() });
-        let mut readers = JoinSet::new();
-        let streams = watchers.min(STREAMS_MAX);
-        for number in 0..streams {
-            let stream = opened(&stage.link, number, watchers / streams, written).await?;
-            let delivered = delivered.clone();
-            readers.spawn_local(async move { read(stream, &delivered).await });
-        }
-        let writes = writing(stage, (&objects, written), delivered);
-        let driven = async {
-            tokio::select! {
-                driven = writes => driven,
-                Some(ended) = readers.join_next() => Err(ended?.err().unwrap_or_else(|| "a watch ended".into())),
-            }
-        };
-        stage.measure(row, driven).await?;
+        watched(stage, row, watchers, (&objects, written)).await?;
         // The keys of the next row are others: these are gone.
-        readers.shutdown().await;
-        stage.link = Rc::new(Link::open(&stage.running.endpoints, stage.link.connections.len()).await?);
         let gone = Pace::full(WRITERS, stage.scale.scenario_time_max);
         super::objects::deleting(stage, &objects, gone).await?;
     }
+    Ok(())
+}
+
+/// Measures one row in which pods are written and watched. Afterwards nobody watches.
+pub(super) async fn watched(
+    stage: &mut Stage<'_>,
+    row: &str,
+    watchers: usize,
+    (objects, written): (&Rc<Objects>, Written),
+) -> Result<(), Error> {
+    let delivered = Rc::new(Delivered { watchers, counts: RefCell::default(), waiting: RefCell::default() });
+    let mut readers = JoinSet::new();
+    let streams = watchers.min(STREAMS_MAX);
+    for number in 0..streams {
+        let stream = opened(&stage.link, number, watchers / streams, written).await?;
+        let delivered = delivered.clone();
+        readers.spawn_local(async move { read(stream, &delivered).await });
+    }
+    let writes = writing(stage, (objects, written), delivered);
+    let driven = async {
+        tokio::select! {
+            driven = writes => driven,
+            Some(ended) = readers.join_next() => Err(ended?.err().unwrap_or_else(|| "a watch ended".into())),
+        }
+    };
+    stage.measure(row, driven).await?;
+    readers.shutdown().await;
+    stage.link = Rc::new(Link::open(&stage.running.endpoints, stage.link.connections.len()).await?);
     Ok(())
 }
 

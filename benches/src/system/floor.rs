@@ -1,6 +1,7 @@
 //! What a call costs that does nothing: gRPC decodes the request, and it is answered at once. It is served as the library
 //! does by itself: Orlop sends answers together and has no task for a short call, so that a read of it can cost less.
 
+use std::fs;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -20,8 +21,10 @@ use proto::spliced::{
     TxnResponse,
 };
 use tokio::signal::unix::{SignalKind, signal};
+use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
+use super::tls::Files;
 use crate::connection::Error;
 use crate::requests;
 
@@ -37,6 +40,8 @@ pub(crate) struct Options {
     /// Bytes of the value that a read is answered with
     #[arg(long, default_value_t = 512)]
     value_bytes: usize,
+    #[command(flatten)]
+    tls: Option<Files>,
 }
 
 /// Serves until it is asked to stop.
@@ -49,7 +54,13 @@ pub(crate) fn serve(options: &Options) -> Result<(), Error> {
         runtime.worker_threads(options.threads);
     }
     let floor = Floor { revision: AtomicI64::new(1), value: requests::value(options.value_bytes) };
-    let server = tonic::transport::Server::builder().tcp_nodelay(true).add_service(KvServer::new(floor));
+    let mut server = Server::builder().tcp_nodelay(true);
+    if let Some(files) = &options.tls {
+        let identity = Identity::from_pem(fs::read(&files.cert_file)?, fs::read(&files.key_file)?);
+        let clients = Certificate::from_pem(fs::read(&files.trusted_ca_file)?);
+        server = server.tls_config(ServerTlsConfig::new().identity(identity).client_ca_root(clients))?;
+    }
+    let server = server.add_service(KvServer::new(floor));
     runtime.enable_all().build()?.block_on(async {
         let mut stop = signal(SignalKind::terminate())?;
         tokio::select! {

@@ -1,0 +1,111 @@
+//! How each system is started.
+
+use std::net::TcpListener;
+use std::path::Path;
+
+use super::{Running, System, server_name};
+use crate::connection::{Endpoint, Error};
+use crate::requests;
+
+/// Partitions that the pods of a load are in on TiKV, in equal parts.
+const PARTITIONS: u64 = 12;
+
+impl Running {
+    /// The arguments of the server with this number; `pd` is where TiKV is, if it uses one.
+    pub(super) fn arguments(
+        &self,
+        endpoint: &Endpoint,
+        number: usize,
+        pd: Option<&str>,
+    ) -> Result<Vec<String>, Error> {
+        let data = self.dir.join(format!("data-{number}"));
+        let mut args = match &self.system {
+            System::Floor(threads) => vec![
+                "floor".into(),
+                flag("listen", &endpoint.address),
+                flag("threads", threads),
+                flag("value-bytes", self.value_bytes),
+            ],
+            System::Etcd => etcd(endpoint, &data)?,
+            System::Kine => kine(endpoint, &data)?,
+            _ => vec!["serve".into(), flag("listen-client-urls", endpoint.url()), flag("log-level", "warn")],
+        };
+        if let Some(pd) = pd {
+            args.extend([
+                flag("engine", "tikv"),
+                flag("pd-endpoints", pd),
+                flag("listen-peer-urls", self.free_endpoint()?.url()),
+                flag("name", server_name(number)),
+                flag("initial-partition-splits", splits(PARTITIONS)),
+            ]);
+        }
+        if let System::Orlop(count) = self.system {
+            args.push(flag("data-dir", data.display()));
+            args.extend((count > 1).then(|| flag("initial-partition-splits", splits(count as u64 - 1))));
+        }
+        args.extend(self.tls_arguments());
+        Ok(args)
+    }
+
+    fn tls_arguments(&self) -> Vec<String> {
+        let Some(files) = self.tls.as_ref().map(|tls| &tls.files) else { return Vec::new() };
+        let of_clients = files.flags("").into_iter().chain(["--client-cert-auth".to_owned()]);
+        match self.system {
+            System::Floor(_) => files.flags("").into(),
+            System::Kine => vec![
+                flag("server-cert-file", files.cert_file.display()),
+                flag("server-key-file", files.key_file.display()),
+            ],
+            System::Tikv(_) => of_clients.chain(files.flags("peer-")).collect(),
+            _ => of_clients.collect(),
+        }
+    }
+
+    /// One that nobody listens on now.
+    pub(super) fn free_endpoint(&self) -> Result<Endpoint, Error> {
+        Ok(Endpoint { address: free_address()?, tls: self.tls.as_ref().map(|tls| tls.connector.clone()) })
+    }
+}
+
+fn etcd(endpoint: &Endpoint, data: &Path) -> Result<Vec<String>, Error> {
+    let peer = format!("http://{}", free_address()?);
+    Ok(vec![
+        flag("data-dir", data.display()),
+        flag("listen-client-urls", endpoint.url()),
+        flag("advertise-client-urls", endpoint.url()),
+        // Else gRPC over TLS goes through Go's HTTP server, which etcd warns of as slow.
+        flag("listen-client-http-urls", format!("http://{}", free_address()?)),
+        flag("listen-peer-urls", &peer),
+        flag("initial-advertise-peer-urls", &peer),
+        flag("initial-cluster", format!("default={peer}")),
+        flag("log-level", "error"),
+        // As a large cluster sets it; the default refuses writes at 2 GiB.
+        flag("quota-backend-bytes", 8_u64 << 30),
+    ])
+}
+
+fn kine(endpoint: &Endpoint, data: &Path) -> Result<Vec<String>, Error> {
+    std::fs::create_dir_all(data)?;
+    // As its defaults, but that each transaction is synced, as everywhere else here.
+    let settings = "_journal_mode=WAL&_busy_timeout=30000&_synchronous=FULL&_txlock=immediate\
+                    &_stmt_cache_size=20&cache=shared";
+    Ok(vec![
+        flag("endpoint", format!("sqlite://{}/state.db?{settings}", data.display())),
+        flag("listen-address", format!("tcp://{}", endpoint.address)),
+        flag("metrics-bind-address", "0"),
+    ])
+}
+
+fn flag(name: &str, value: impl std::fmt::Display) -> String {
+    format!("--{name}={value}")
+}
+
+/// Where partitions begin, when the pods are in so many.
+fn splits(partitions: u64) -> String {
+    let begins = (0..partitions).map(|part| requests::PODS.begin_of_part(part, partitions));
+    begins.collect::<Vec<_>>().join(",")
+}
+
+fn free_address() -> Result<String, Error> {
+    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
+}
