@@ -8,7 +8,7 @@ use model::{Op, Txn};
 use parking_lot::Mutex;
 
 use super::sketch::Sketch;
-use super::state::{HotPrefixesState, PrefixState, shown};
+use super::state::{HotPrefixesState, PrefixState, SHOWN_BYTES_MAX, shown};
 
 /// Counts are of this and the window before: so hot is what was hot within the last 10 to 20 s.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ impl HotPrefixes {
     /// A range that begins with `start` is read.
     pub(crate) fn read(&self, start: &[u8]) {
         let Some(weight) = self.choose() else { return };
-        self.count(weight, |window| window.reads.add(folder(start), weight));
+        self.count(weight, |window| window.reads.add(counted_as(start), weight));
     }
 
     /// A transaction is run. What it would do if its compares hold is counted.
@@ -135,9 +135,9 @@ impl Window {
             }
             *counted += 1;
             match op {
-                Op::Range(read) => self.reads.add(folder(read.range.start()), weight),
-                Op::Put(put) => self.writes.add(folder(put.key.as_slice()), weight),
-                Op::Delete(delete) => self.writes.add(folder(delete.range.start()), weight),
+                Op::Range(read) => self.reads.add(counted_as(read.range.start()), weight),
+                Op::Put(put) => self.writes.add(counted_as(put.key.as_slice()), weight),
+                Op::Delete(delete) => self.writes.add(counted_as(delete.range.start()), weight),
                 Op::Txn(nested) => self.ops(&nested.success, weight, counted),
             }
         }
@@ -163,6 +163,12 @@ fn hottest_of(sketches: [&Sketch; 2], covered: Duration) -> Vec<PrefixState> {
 pub(super) fn folder(key: &[u8]) -> &[u8] {
     let end = key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
     key.get(..end).unwrap_or_default()
+}
+
+/// Of a key's folder what is shown, and one byte to tell that there is more: clients choose keys, which may have megabytes.
+fn counted_as(key: &[u8]) -> &[u8] {
+    let folder = folder(key);
+    folder.get(..=SHOWN_BYTES_MAX).unwrap_or(folder)
 }
 
 /// A number that looks drawn (the end of SplitMix64).
@@ -214,6 +220,18 @@ mod tests {
         assert_eq!(one_in, 1);
         assert_eq!(lines(&writes), ["/registry/pods/blue/ 6.0", "/registry/leases/ 0.2"]);
         assert_eq!(lines(&reads), [" 0.2", "/registry/pods/ 0.2"]);
+    }
+
+    #[test]
+    fn of_a_long_folder_no_more_is_kept_than_is_shown() {
+        let (_, hot) = hot();
+        let begin = "a".repeat(SHOWN_BYTES_MAX);
+        for end in ["-b/", "-c/"] {
+            hot.read(format!("{begin}{end}").as_bytes());
+            hot.txn(&Txn::only(put(&format!("{begin}{end}"))));
+        }
+        let (found, both) = (hot.hottest(), [format!("{begin}… 2.0")]);
+        assert_eq!((lines(&found.reads), lines(&found.writes)), (both.to_vec(), both.to_vec()));
     }
 
     #[test]
