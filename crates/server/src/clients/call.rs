@@ -107,24 +107,38 @@ impl Caller {
         is_page: bool,
         clock: &dyn Clock,
     ) -> Result<SemaphorePermit<'_>, Status> {
-        let client = self.client();
-        let turn = client.turns.list(is_page).await;
-        let late = clock.now() + ROOM_TIME_MAX;
+        let turn = self.client().turns.list(is_page).await;
         // With the turn in hand: else all that wait for theirs would be refused one after the other.
-        while !client.has_room(0) {
-            if clock.now() >= late {
-                return Err(self.refuse());
-            }
-            clock.sleep_until(clock.now() + ROOM_AGAIN_AFTER).await;
+        match self.has_room_before(clock.now() + ROOM_TIME_MAX, clock).await {
+            true => Ok(turn),
+            false => Err(self.refuse()),
         }
-        Ok(turn)
     }
 
     /// Waits until the client has room, however long that takes.
     pub(crate) async fn room(&self, clock: &dyn Clock) {
+        self.has_room_before(Duration::MAX, clock).await;
+    }
+
+    async fn has_room_before(&self, late: Duration, clock: &dyn Clock) -> bool {
         while !self.client().has_room(0) {
+            if clock.now() >= late {
+                return false;
+            }
             clock.sleep_until(clock.now() + ROOM_AGAIN_AFTER).await;
         }
+        true
+    }
+
+    /// Whether a large answer of another server is thrown away, which the log then tells: the client has twice its bytes in memory.
+    /// One that takes its answers has no more than once and what is on its way.
+    pub(crate) fn loses_answer(&self) -> bool {
+        let Client { limits, bytes, .. } = self.client().as_ref();
+        let loses = bytes.load(Ordering::Relaxed) / 2 > limits.bytes_per_client_max;
+        if loses {
+            self.refuse();
+        }
+        loses
     }
 
     /// The log names the client, seldom: the first time, the second, fourth, eighth.

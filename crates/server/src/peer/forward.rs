@@ -11,6 +11,7 @@ mod tries;
 mod turns;
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use fleet::Unsent;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request, Response, Uri, Version, header};
+use http_body::Body as _;
 use http_body_util::{BodyExt, Full, Limited};
 use partition::UserKeys;
 use proto::codec::PREFIX_BYTES;
@@ -27,6 +29,7 @@ use tonic::body::Body;
 use tracing::{debug, warn};
 
 use super::{Connection, Peers, Route, answers, caller, packed};
+use crate::clients::{Caller, Turns};
 use crate::error::EtcdError;
 use crate::grpc::message::{gathered, whole_answer};
 use crate::inline::own_task;
@@ -257,6 +260,8 @@ impl Forwarding<'_> {
                 debug!(server = connection.peer.name, "it has not looked at a call, which is another one's");
                 Ok(None)
             }
+            // It has happened, and no error says so: this one leaves it open.
+            Ok(response) if is_too_much(&response, head) => Err(EtcdError::Timeout.into()),
             Ok(response) => Ok(Some(response)),
             Err(Unsent::Certainly(error)) => {
                 debug!(server = connection.peer.name, error, "a call was not sent");
@@ -377,6 +382,14 @@ fn goes_together(head: &Parts, body: &Bytes) -> bool {
     let is_small = body.len() <= packed::BODY_BYTES_MAX;
     let says_nothing = !head.headers.contains_key("grpc-encoding") && !caller::is_others(&head.extensions);
     is_small && says_nothing
+}
+
+/// Whether an answer is not kept for its client. Another server makes it however many the client has not taken, and nobody here knew
+/// before how large it would be.
+fn is_too_much(answer: &Response<Body>, asked: &Parts) -> bool {
+    let bytes = usize::try_from(answer.size_hint().lower()).unwrap_or(usize::MAX);
+    Turns::is_large(bytes)
+        && asked.extensions.get::<Arc<Caller>>().is_some_and(|caller| caller.loses_answer())
 }
 
 /// Of the headers of a call, those that go on to another member.
