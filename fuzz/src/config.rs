@@ -56,7 +56,11 @@ fn check_bounds(config: &Config) {
         let unspecified = config.listen_peer_urls.iter().any(|url| url.is_unspecified());
         assert!(!unspecified || !config.advertise_peer_urls.is_empty());
         let is_tls = config.listen_peer_urls.iter().any(|url| url.is_tls);
-        assert!(!is_tls || config.peer_tls.settings().is_some() && config.peer_tls.connector().is_some());
+        assert!(
+            !is_tls
+                || config.peer_tls.settings(&config.client_tls).is_some()
+                    && config.peer_tls.connector().is_some()
+        );
     }
     for url in &config.listen_client_urls {
         assert!(!url.is_tls || tls.settings().is_some());

@@ -5,10 +5,12 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "clients are tasks of the test, which waits for them")]
 
+mod authority;
 mod clients;
 mod cluster;
 mod program;
 
+use authority::Authority;
 use clients::{connect, events_until, free_address, get, http, pause, put, try_get, watch, watched};
 use cluster::Cluster;
 use engine::{Batch, Direction, Engine, KeySpan};
@@ -64,6 +66,17 @@ async fn a_key_prefix_that_a_newer_format_uses_is_refused_and_left_as_it_is() {
         let (key, _) = snapshot.first(span.clone(), direction, false).await.unwrap().unwrap();
         assert_eq!(key, space.identity_key(), "nothing was written");
     }
+}
+
+#[tokio::test]
+async fn where_clients_need_certificates_and_other_servers_none_the_log_warns() {
+    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let authority = Authority::new(dir.path());
+    let [cert, key, ca] = authority.flags("a", &authority).map(|flag| flag.replace("--peer-", "--"));
+    let (clients, pd) = ("--listen-client-urls=https://127.0.0.1:0", cluster.endpoints());
+    let mut server =
+        Program::start(&[clients, FREE_PEER_PORT, "--engine=tikv", &pd, &cluster.prefix(), &cert, &key, &ca]);
+    server.log_line("whoever reaches it may read and write every key");
 }
 
 #[tokio::test]

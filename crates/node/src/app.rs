@@ -123,7 +123,9 @@ impl App {
     ) -> Result<App, StartError> {
         let tls = acceptor(config.client_tls.settings(), &world, supervisor).await?;
         let peer_tls = match config.engine {
-            EngineKind::Tikv => acceptor(config.peer_tls.settings(), &world, supervisor).await?,
+            EngineKind::Tikv => {
+                acceptor(config.peer_tls.settings(&config.client_tls), &world, supervisor).await?
+            }
             EngineKind::Embedded | EngineKind::Memory => None,
         };
         let permissions = match &config.client_permissions_file {
@@ -273,9 +275,11 @@ fn warn_of_the_clear(config: &Config) {
             warn!(%url, "clients of an http:// URL show no certificate: whoever reaches it is let in");
         }
     }
-    let has_peers = config.engine == EngineKind::Tikv && config.peer_tls.cert_file.is_some();
+    // Also where only clients have to show one: there anybody can say that it forwards for any of them.
+    let is_guarded = config.peer_tls.cert_file.is_some() || trusted_ca_file.is_some();
+    let has_peers = config.engine == EngineKind::Tikv && is_guarded;
     for url in config.listen_peer_urls.iter().filter(|url| !url.is_tls && has_peers) {
-        warn!(%url, "the peer URL is http:// though there is a certificate: whoever reaches it may read and write every key");
+        warn!(%url, "the peer URL is http:// though certificates are asked for: whoever reaches it may read and write every key");
     }
 }
 

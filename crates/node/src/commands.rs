@@ -30,7 +30,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
 use layout::KeySpace;
 
-use crate::config::{Problems, Source};
+use crate::config::{Problems, Source, variables_and_file};
 use crate::console;
 pub use backup::BackupArguments;
 pub use check::CheckArguments;
@@ -112,12 +112,34 @@ pub(crate) enum Parsed {
     Print(String),
 }
 
+impl OperatorCommand {
+    /// Where the store is, if the command opens one itself.
+    fn store(&mut self) -> Option<&mut store::StoreArguments> {
+        match self {
+            OperatorCommand::Check(arguments) => arguments.store(),
+            OperatorCommand::Dump(arguments) => Some(&mut arguments.store),
+            OperatorCommand::Export(arguments) => Some(&mut arguments.store),
+            OperatorCommand::Import(arguments) => Some(&mut arguments.store),
+            OperatorCommand::Log(arguments) => Some(&mut arguments.store),
+            OperatorCommand::Migrate(arguments) => Some(&mut arguments.store),
+            OperatorCommand::Restore(arguments) => (!arguments.is_dry_run()).then_some(&mut arguments.store),
+            OperatorCommand::Backup(_)
+            | OperatorCommand::Completions(_)
+            | OperatorCommand::Decode(_)
+            | OperatorCommand::Man(_)
+            | OperatorCommand::Partition(_)
+            | OperatorCommand::Top(_) => None,
+        }
+    }
+}
+
 /// The names of the commands.
 pub(crate) fn names() -> Vec<String> {
     CommandLine::command().get_subcommands().map(|command| command.get_name().to_owned()).collect()
 }
 
-/// Reads the command line, if it names one of the commands. Where a flag is left out, its environment variable counts.
+/// Reads the command line, if it names one of the commands. Where a flag is left out, its environment variable counts,
+/// and then the file that `ORLOP_CONFIG_FILE` names.
 pub(crate) fn parse(source: &dyn Source, problems: &mut Problems) -> Option<Parsed> {
     let arguments = source.arguments();
     let name = arguments.first()?.to_str()?;
@@ -127,25 +149,8 @@ pub(crate) fn parse(source: &dyn Source, problems: &mut Problems) -> Option<Pars
     let line = [OsString::from("orlop")].into_iter().chain(arguments);
     match CommandLine::try_parse_from(line) {
         Ok(CommandLine { mut command }) => {
-            match &mut command {
-                OperatorCommand::Check(arguments) => arguments.complete(&source.variables(), problems),
-                OperatorCommand::Backup(_)
-                | OperatorCommand::Decode(_)
-                | OperatorCommand::Partition(_)
-                | OperatorCommand::Top(_) => {}
-                OperatorCommand::Dump(arguments) => arguments.store.complete(&source.variables(), problems),
-                OperatorCommand::Export(arguments) => arguments.store.complete(&source.variables(), problems),
-                OperatorCommand::Import(arguments) => arguments.store.complete(&source.variables(), problems),
-                OperatorCommand::Log(arguments) => arguments.store.complete(&source.variables(), problems),
-                OperatorCommand::Completions(_) | OperatorCommand::Man(_) => {}
-                OperatorCommand::Migrate(arguments) => {
-                    arguments.store.complete(&source.variables(), problems);
-                }
-                // The place where a store is does not matter to who only looks at a backup.
-                OperatorCommand::Restore(arguments) if arguments.is_dry_run() => {}
-                OperatorCommand::Restore(arguments) => {
-                    arguments.store.complete(&source.variables(), problems);
-                }
+            if let Some(store) = command.store() {
+                store.complete(&variables_and_file(source, problems), problems);
             }
             Some(Parsed::Run(Box::new(command)))
         }

@@ -28,8 +28,8 @@ use server::{ClientLimits, SplitAbove};
 
 pub(crate) use duration::at_least as duration_at_least;
 pub use problem::Problems;
-pub(crate) use read::refuse_tikv_flags;
 pub use read::{Command, read};
+pub(crate) use read::{refuse_tikv_flags, variables_and_file};
 pub use reference::reference_page;
 pub(crate) use setting::{SWITCH, Setting};
 pub(crate) use settings::{SETTINGS, TIKV_GC_LIFETIME_MIN};

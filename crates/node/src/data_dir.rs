@@ -15,12 +15,17 @@ pub(crate) fn create(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
+    let changed = changed_by_creating(dir);
     DirBuilder::new().recursive(true).mode(MODE).create(dir)?;
-    // A power cut must not take the directory's name away, and everything in it with it.
-    match dir.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),
-        _ => File::open(".")?.sync_all(),
-    }
+    // A power cut must not take a name on the way to the directory away, and everything in it with it.
+    changed.into_iter().try_for_each(|parent| File::open(parent)?.sync_all())
+}
+
+/// The directories that get a new entry.
+fn changed_by_creating(dir: &Path) -> Vec<&Path> {
+    let missing = dir.ancestors().take_while(|dir| !dir.is_dir());
+    let parents = missing.filter_map(Path::parent);
+    parents.map(|parent| if parent.as_os_str().is_empty() { Path::new(".") } else { parent }).collect()
 }
 
 /// Marks a directory without a store.
@@ -50,6 +55,8 @@ mod tests {
     fn a_new_directory_is_for_its_owner_only_and_an_old_one_stays_as_it_is() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("a/b");
+        assert_eq!(changed_by_creating(&dir), [&temp.path().join("a"), temp.path()]);
+        assert_eq!(changed_by_creating(Path::new("no/such")), [Path::new("no"), Path::new(".")]);
         create(&dir).unwrap();
         let mode = |dir: &Path| dir.metadata().unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&dir), mode(&temp.path().join("a"))), (0o700, 0o700));

@@ -2,7 +2,6 @@
 
 mod served;
 
-use std::ffi::OsString;
 use std::io::{BufWriter, Stdout, Write};
 use std::process::ExitCode;
 
@@ -21,7 +20,6 @@ use super::OutputFormat;
 use super::bar::Bar;
 use super::client::{ClientFailure, ClientTlsArguments, told};
 use super::store::{StoreArguments, StoreFailure, StoreView, runtime};
-use crate::config::Problems;
 use crate::console;
 
 pub(super) const ABOUT: &str = "\
@@ -73,12 +71,9 @@ pub struct CheckArguments {
 }
 
 impl CheckArguments {
-    /// Takes what was left out from the environment, where it is set.
-    pub(super) fn complete(&mut self, variables: &[(OsString, OsString)], problems: &mut Problems) {
-        // A server knows where its store is.
-        if self.endpoints.is_empty() {
-            self.store.complete(variables, problems);
-        }
+    /// Where the store is, unless a server is asked, which knows.
+    pub(super) fn store(&mut self) -> Option<&mut StoreArguments> {
+        self.endpoints.is_empty().then_some(&mut self.store)
     }
 }
 

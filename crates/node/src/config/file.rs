@@ -39,6 +39,11 @@ pub(crate) fn parse(
             (Some(setting), _) if setting.name == CONFIG_FILE => {
                 problems.add(format_args!("{file}: {key}: a file cannot name another file"));
             }
+            (Some(_), _) if value.as_array().is_some_and(|list| list.iter().any(has_comma)) => {
+                problems.add(format_args!(
+                    "{file}: {key}: a text in a list cannot have a comma: it would be two"
+                ));
+            }
             (Some(_), None) => {
                 problems.add(format_args!(
                     "{file}: {key}: expected a text, a number, true or false, or a list of texts"
@@ -48,6 +53,10 @@ pub(crate) fn parse(
         }
     }
     settings
+}
+
+fn has_comma(value: &Value) -> bool {
+    value.as_str().is_some_and(|text| text.contains(','))
 }
 
 fn is_newline(byte: &u8) -> bool {

@@ -1,3 +1,4 @@
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -52,7 +53,8 @@ pub fn read(source: &dyn Source) -> Result<Command, Problems> {
         Wants::Serve => {}
     }
     let variables = environment::parse(source.variables(), &mut problems);
-    let path = config_file(&arguments.flags).or_else(|| config_file(&variables));
+    let path =
+        config_file(&arguments.flags).or_else(|| config_file(&variables)).filter(|path| !path.is_empty());
     let settings = match &path {
         Some(path) => file::parse(path.as_ref(), source, &mut problems),
         None => Vec::new(),
@@ -79,7 +81,23 @@ pub fn read(source: &dyn Source) -> Result<Command, Problems> {
 /// The file that the last of these settings of it names.
 fn config_file(settings: &[(&'static Setting, String)]) -> Option<String> {
     let last = settings.iter().rfind(|(setting, _)| setting.name == CONFIG_FILE)?;
-    Some(last.1.clone()).filter(|path| !path.is_empty())
+    Some(last.1.clone())
+}
+
+/// The variables, and behind them, as further ones, the settings of the file that they name: a command that is run where a server
+/// is means that server's store.
+pub(crate) fn variables_and_file(source: &dyn Source, problems: &mut Problems) -> Vec<(OsString, OsString)> {
+    let mut variables = source.variables();
+    // Of other variables nothing is said: they are the server's.
+    let path = config_file(&environment::parse(variables.clone(), &mut Problems::default()));
+    if let Some(path) = path.filter(|path| !path.is_empty()) {
+        let settings = file::parse(path.as_ref(), source, problems).into_iter();
+        let unset = |(name, _): &(OsString, _)| variables.iter().all(|(set, _)| set != name);
+        let further =
+            settings.map(|(setting, value)| (setting.variable().into(), value.into())).filter(unset);
+        variables.extend(further.collect::<Vec<_>>());
+    }
+    variables
 }
 
 fn assign(config: &mut Config, setting: &Setting, value: &str, origin: &str, problems: &mut Problems) {

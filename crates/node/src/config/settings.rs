@@ -221,7 +221,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "TLS1.2",
         family: Family::Etcd,
         summary: "The oldest version of TLS to speak: TLS1.2 or TLS1.3",
-        detail: "`TLS1.2` or `TLS1.3`.",
+        detail: "`TLS1.2` or `TLS1.3`. This and the next two hold for who connects: clients, and other servers.",
         set: |config, value| {
             values::choice(value, &TLS_VERSIONS).map(|version| config.client_tls.version_min = version)
         },
@@ -499,7 +499,10 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "all",
         family: Family::Own,
         summary: "Which servers write to the partitions: `all`, or the `leader` alone",
-        detail: "Only used with `--engine tikv`. With `all` the leader gives partitions to the other servers, about as many                  to each, and takes back those of one that stops or is silent for a lease; it numbers what they write. What                  touches several partitions is written by the leader, which fetches them back for that. The leader's                  setting counts for what it gives, and each server's own for what it takes.",
+        detail: "Only used with `--engine tikv`. With `all` the leader gives partitions to the other servers, about as many \
+                 to each, and takes back those of one that stops or is silent for a lease; it numbers what they write. What \
+                 touches several partitions is written by the leader, which fetches them back for that. The leader's \
+                 setting counts for what it gives, and each server's own for what it takes.",
         set: |config, value| {
             values::choice(value, &PARTITION_OWNERS).map(|spreads| config.spreads_partitions = spreads)
         },
@@ -538,10 +541,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         summary: "Let in only clients whose certificate has one of these common names",
         detail: "Separated by commas. Not together with `--client-cert-allowed-hostname`. etcd has it for peers \
                  (`--peer-cert-allowed-cn`).",
-        set: |config, value| {
-            config.client_tls.allowed_cns = values::list(value);
-            Ok(())
-        },
+        set: |config, value| values::allowed(value).map(|names| config.client_tls.allowed_cns = names),
     },
     Setting {
         name: "client-permissions-file",

@@ -98,6 +98,39 @@ fn a_flag_goes_before_a_variable_and_a_variable_before_the_file() {
 }
 
 #[test]
+fn an_empty_flag_takes_the_file_of_a_variable_away() {
+    let source =
+        args("--config-file=").variable("ORLOP_CONFIG_FILE", "a.toml").file("a.toml", "name = 'file'");
+    assert_ne!(source.config().name, "file");
+}
+
+#[test]
+fn a_command_beside_a_server_means_the_store_that_its_file_names() {
+    let beside = |line| {
+        let file = "data-dir = '/of/file'\nmax-txn-ops = 7";
+        args(line).variable("ORLOP_CONFIG_FILE", "a.toml").file("a.toml", file)
+    };
+    let names = |source: Fake, dir| format!("{:?}", read(&source).unwrap()).contains(dir);
+    assert!(names(beside("restore backup"), "/of/file"));
+    assert!(names(beside("restore backup").variable("ORLOP_DATA_DIR", "/of/variable"), "/of/variable"));
+    assert!(names(beside("restore backup --data-dir=/of/flag"), "/of/flag"));
+    let missing = args("check").variable("ORLOP_CONFIG_FILE", "a.toml").problems();
+    assert!(missing[0].starts_with("a.toml: the configuration file cannot be read"), "{missing:?}");
+}
+
+#[test]
+fn a_list_of_who_is_let_in_is_never_taken_for_another_one() {
+    let two = args("--config-file=a.toml").file("a.toml", "client-cert-allowed-cn = ['apiserver, prod']");
+    refused(&two, &["a.toml: client-cert-allowed-cn: a text in a list cannot have a comma: it would be two"]);
+    for flag in ["--client-cert-allowed-cn", "--client-cert-allowed-hostname"] {
+        refused(
+            &args(&format!("{flag}=,")),
+            &[&format!("{flag}: \",\": expected some name, or nothing at all")],
+        );
+    }
+}
+
+#[test]
 fn every_setting_can_be_given_in_all_three_ways() {
     let examples = HashMap::from([
         ("name", "n1"),
@@ -212,8 +245,10 @@ fn between_servers_tls_is_for_both_sides_or_not_at_all() {
     if !cfg!(feature = "tikv") {
         return;
     }
-    let config = on_tikv(&format!("{all} --listen-peer-urls=https://127.0.0.1:1")).config();
-    assert!(config.peer_tls.settings().is_some() && config.peer_tls.connector().is_some());
+    let config =
+        on_tikv(&format!("{all} --listen-peer-urls=https://127.0.0.1:1 --tls-min-version=TLS1.3")).config();
+    assert_eq!(config.peer_tls.settings(&config.client_tls).unwrap().version_min.name(), "TLS1.3");
+    assert!(config.peer_tls.connector().is_some());
     let flags = "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file";
     let incomplete = format!("{flags}: for TLS between servers all three have to be given");
     for some in

@@ -122,8 +122,8 @@ impl PeerTlsConfig {
         Some((self.cert_file.as_ref()?, self.key_file.as_ref()?, self.trusted_ca_file.as_ref()?))
     }
 
-    /// How others are let in; none without files.
-    pub fn settings(&self) -> Option<TlsSettings> {
+    /// How others are let in; none without files. Versions and cipher suites are those `of_clients`, as in etcd.
+    pub fn settings(&self, of_clients: &TlsConfig) -> Option<TlsSettings> {
         let (cert_file, key_file, trusted_ca_file) = self.files()?;
         Some(TlsSettings {
             cert_file: cert_file.clone(),
@@ -131,9 +131,9 @@ impl PeerTlsConfig {
             trusted_ca_file: Some(trusted_ca_file.clone()),
             crl_file: None,
             allowed_clients: AllowedClients::All,
-            version_min: TlsVersion::Tls12,
-            version_max: TlsVersion::Tls13,
-            cipher_suites: Vec::new(),
+            version_min: of_clients.version_min,
+            version_max: of_clients.version_max.unwrap_or(TlsVersion::Tls13),
+            cipher_suites: of_clients.cipher_suites.clone(),
         })
     }
 

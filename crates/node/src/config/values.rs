@@ -22,9 +22,19 @@ pub(crate) fn list(value: &str) -> Vec<String> {
     value.split(',').map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned).collect()
 }
 
-/// Host names and IP addresses separated by commas, or none.
+/// Who is let in, separated by commas. None at all is everybody, so that is not made of a list whose names were left out.
+pub(crate) fn allowed(value: &str) -> Result<Vec<String>, String> {
+    match list(value) {
+        names if names.is_empty() && !value.is_empty() => {
+            Err("expected some name, or nothing at all".to_owned())
+        }
+        names => Ok(names),
+    }
+}
+
+/// As [`allowed`], of host names and IP addresses.
 pub(crate) fn hosts(value: &str) -> Result<Vec<String>, String> {
-    let hosts = list(value);
+    let hosts = allowed(value)?;
     match hosts.iter().find(|host| !server::tls::is_hostname(host)) {
         Some(wrong) => Err(format!("{wrong}: expected a host name or an IP address")),
         None => Ok(hosts),
