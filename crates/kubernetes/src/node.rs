@@ -58,12 +58,12 @@ impl Node {
 
     fn write_json(&self, to: &mut String) {
         match self {
-            Node::Scalar(value) => to.push_str(&value.to_string()),
+            Node::Scalar(value) => to.push_str(&printable(value)),
             Node::Map(entries) => {
                 to.push('{');
                 for (index, (name, node)) in entries.iter().enumerate() {
                     let comma = if index == 0 { "" } else { "," };
-                    let _ = write!(to, "{comma}{}:", Value::from(name.as_str()));
+                    let _ = write!(to, "{comma}{}:", printable(&name.as_str().into()));
                     node.write_json(to);
                 }
                 to.push('}');
@@ -126,6 +126,24 @@ impl Node {
     }
 }
 
+/// As JSON, with everything escaped that a terminal would act on or that turns a line around. JSON itself asks for that only
+/// below the space, and YAML allows none of the rest.
+fn printable(value: &Value) -> String {
+    let mut text = String::new();
+    for character in value.to_string().chars() {
+        match character {
+            '\u{7f}'..='\u{9f}'
+            | '\u{200b}'..='\u{200f}'
+            | '\u{2028}'..='\u{202e}'
+            | '\u{2060}'..='\u{206f}' => {
+                let _ = write!(text, "\\u{:04x}", u32::from(character));
+            }
+            other => text.push(other),
+        }
+    }
+    text
+}
+
 fn indent(to: &mut String, depth: usize) {
     to.extend(std::iter::repeat_n("  ", depth));
 }
@@ -136,5 +154,5 @@ fn yaml_name(name: &str) -> String {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
         && !["null", "true", "false", "yes", "no", "on", "off", "y", "n"]
             .contains(&name.to_ascii_lowercase().as_str());
-    if is_plain { name.to_owned() } else { Value::from(name).to_string() }
+    if is_plain { name.to_owned() } else { printable(&name.into()) }
 }

@@ -16,6 +16,13 @@ fn stored(metadata: ObjectMeta) -> Vec<u8> {
 }
 
 #[test]
+fn nothing_is_printed_that_a_terminal_would_act_on() {
+    let node = crate::Node::from_json(serde_json::json!({ "a\u{9b}": "ü\u{7f}\u{202e}" }));
+    assert_eq!(node.to_json(), r#"{"a\u009b":"ü\u007f\u202e"}"#);
+    assert_eq!(node.to_yaml(), "\"a\\u009b\": \"ü\\u007f\\u202e\"\n");
+}
+
+#[test]
 fn an_object_is_told_as_far_as_its_metadata() {
     let owner = OwnerReference {
         kind: "ReplicaSet".to_owned(),
