@@ -19,6 +19,13 @@ pub struct LeaseRecord {
     pub revoking: bool,
 }
 
+impl LeaseRecord {
+    /// The time to live for a copy that knows nothing of revoking: there such a lease ends as soon as any can.
+    pub fn copied_ttl_secs(self) -> i64 {
+        if self.revoking { 1 } else { self.ttl_secs }
+    }
+}
+
 /// What an alarm is about; the numbers are those of etcd's `AlarmType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]

@@ -36,12 +36,20 @@ impl Catalogue {
     pub fn add(&mut self, key: &Key, meta: &KeyMeta) {
         // A request has at most 4 GiB, and so has what a store was ever given.
         let len = u32::try_from(key_value_len(key.as_slice().len(), meta)).unwrap_or(u32::MAX);
-        self.push(key, meta.mod_revision, Some(len));
+        self.push(key.as_slice(), meta.mod_revision, Some(len));
     }
 
     /// Adds a key that the newest revision deleted.
     pub fn add_deleted(&mut self, key: &Key, revision: Revision) {
-        self.push(key, revision, None);
+        self.push(key.as_slice(), revision, None);
+    }
+
+    /// Has something stand at `revision` where nothing does, as after a bump: etcdutl takes the revision of a file, and bumps it,
+    /// by its last record alone. A deletion of the empty key, which no watcher and no count of keys includes.
+    pub(crate) fn end_at(&mut self, revision: Revision) {
+        if revision > Revision::FIRST && self.entries.iter().all(|entry| entry.revision < revision) {
+            self.push(&[], revision, None);
+        }
     }
 
     /// How many versions there are.
@@ -54,8 +62,8 @@ impl Catalogue {
         self.entries.is_empty()
     }
 
-    fn push(&mut self, key: &Key, revision: Revision, value_len: Option<u32>) {
-        let (key_at, key) = (self.keys.len(), key.as_slice());
+    fn push(&mut self, key: &[u8], revision: Revision, value_len: Option<u32>) {
+        let key_at = self.keys.len();
         self.keys.extend_from_slice(key);
         let key_len = u32::try_from(key.len()).unwrap_or(u32::MAX);
         self.entries.push(Entry { revision, key_at, key_len, value_len });

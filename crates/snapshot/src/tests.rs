@@ -123,6 +123,16 @@ fn everything_reads_back() {
 }
 
 #[test]
+fn the_last_record_is_of_the_revision_also_where_that_has_changed_nothing() {
+    let snapshot = Snapshot::open(on_disk(&file_of(&facts(9, &[]), &[put("a", 2, b"", 0)], 4096))).unwrap();
+    let end = Record { revision: Revision::new(9), key: None, version: None };
+    assert_eq!(
+        snapshot.records().unwrap().map(Result::unwrap).collect::<Vec<_>>(),
+        [put("a", 2, b"", 0), end]
+    );
+}
+
+#[test]
 fn an_empty_store_has_a_snapshot_too_and_nothing_compacted() {
     let snapshot = Snapshot::open(on_disk(&file_of(&facts(1, &[]), &[], 32))).unwrap();
     assert_eq!(snapshot.records().unwrap().count(), 0);

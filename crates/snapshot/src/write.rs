@@ -74,6 +74,7 @@ pub struct Writer {
 impl Writer {
     /// A writer of a snapshot of the versions in `catalogue`.
     pub fn new(facts: &Facts, mut catalogue: Catalogue) -> Result<Writer, WriteError> {
+        catalogue.end_at(facts.revision);
         catalogue.sort();
         let (before, after) = (buckets_before(), buckets_after(facts)?);
         let mut planner = Planner::new();

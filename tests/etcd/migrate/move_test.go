@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -123,6 +124,12 @@ func TestRevisionsCanBeBumped(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "restored")
 	run(t, harness.EtcdutlBin, "snapshot", "restore", file, "--data-dir", dir, "--bump-revision", "1000000", "--mark-compacted")
 	mustEqual(t, "from a bumped file", startImported(t, filepath.Join(dir, "member", "snap", "db")).state(), was)
+	// No key has the revision that Orlop is at now. etcdutl goes on from there all the same.
+	file, dir = save(t, orlop.store), filepath.Join(t.TempDir(), "restored again")
+	mustEqual(t, "back in etcd", startRestored(t, file).state(), was)
+	run(t, harness.EtcdutlBin, "snapshot", "restore", file, "--data-dir", dir, "--bump-revision", "1000000", "--mark-compacted")
+	was.Revision += 1000000
+	mustEqual(t, "bumped twice", startImported(t, filepath.Join(dir, "member", "snap", "db")).state(), was)
 }
 
 // Every write changes two keys alike, so a snapshot that is not of one revision has different ones.
@@ -249,8 +256,14 @@ func TestEtcdsOwnFileIsImportedOnlyWhenItIsWhole(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	copied := filepath.Join(t.TempDir(), "db")
-	if err := os.WriteFile(copied, alone, 0o600); err != nil {
+	member := t.TempDir()
+	copied := filepath.Join(member, "snap", "db")
+	if err := errors.Join(os.Mkdir(filepath.Dir(copied), 0o700), os.WriteFile(copied, alone, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	refused(t, copied, "etcd's log does not lie beside it")
+	// As where the log has a disk of its own, which is not mounted.
+	if err := os.Mkdir(filepath.Join(member, "wal"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	refused(t, copied, "etcd's log does not lie beside it")

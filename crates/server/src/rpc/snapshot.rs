@@ -141,7 +141,7 @@ async fn try_begin(backend: &Backend) -> Result<Option<Begun>, ReadFailure> {
     }
     let facts = Facts {
         revision: view.revision(),
-        leases: leases.into_iter().map(|(lease, record)| (lease, record.ttl_secs)).collect(),
+        leases: leases.into_iter().map(|(lease, record)| (lease, record.copied_ttl_secs())).collect(),
         member: Member {
             id: backend.config.member_id,
             name: backend.config.name.clone(),

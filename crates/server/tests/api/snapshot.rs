@@ -1,10 +1,14 @@
 use std::io::Write as _;
+use std::sync::Arc;
 
+use engine::MemoryEngine;
+use engine::fault::FaultEngine;
 use model::{LeaseId, Revision};
 use proto::etcdserverpb::SnapshotResponse;
 use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, SnapshotRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, SnapshotRequest,
 };
+use server::Config;
 use snapshot::Snapshot;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
@@ -68,6 +72,27 @@ async fn a_snapshot_holds_each_live_key_its_leases_and_what_the_newest_revision_
     assert_eq!(listed(&snapshot), expected);
     assert_eq!(snapshot.leases().unwrap(), [(LeaseId(77), 60)]);
     assert_eq!(snapshot.compacted().unwrap(), Some(Revision::new(10)));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_lease_that_is_being_revoked_does_not_get_its_time_again() {
+    let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
+    let server = TestServer::start_on(engine.clone(), Config::default()).await;
+    server.lease().lease_grant(LeaseGrantRequest { id: 77, ttl: 3600 }).await.unwrap();
+    server.try_put(PutRequest { lease: 77, ..put_of("leased", "v") }).await.unwrap();
+    let (mut leases, revoking, deleting) =
+        (server.lease(), engine.hold_next_commit(), engine.hold_next_commit());
+    let (revoked, snapshot) = tokio::join!(leases.lease_revoke(LeaseRevokeRequest { id: 77 }), async {
+        revoking.reached().await;
+        revoking.release();
+        deleting.reached().await;
+        let snapshot = open(&file(begin(&server).await.unwrap()).await.unwrap());
+        deleting.release();
+        snapshot
+    });
+    revoked.unwrap();
+    assert_eq!((snapshot.leases().unwrap(), listed(&snapshot).len()), (vec![(LeaseId(77), 1)], 1));
     server.stop().await;
 }
 

@@ -84,7 +84,7 @@ pub(super) async fn survey(state: &StoredState, bar: &Bar) -> Result<Surveyed, F
     }
     let facts = Facts {
         revision: head.revision,
-        leases: leases.into_iter().map(|(lease, record)| (lease, record.ttl_secs)).collect(),
+        leases: leases.into_iter().map(|(lease, record)| (lease, record.copied_ttl_secs())).collect(),
         member: Member { id: head.cluster_id.max(1), name: MEMBER_NAME.to_owned(), client_urls: Vec::new() },
         term: state.term().max(1),
     };

@@ -14,6 +14,8 @@ pub(super) struct Survey {
     pub(super) revision: Revision,
     newest: HashMap<Key, Newest>,
     records: u64,
+    /// With their times to live.
+    leases: Vec<(LeaseId, i64)>,
 }
 
 /// The newest change of a key. Records are known by their number: in etcd a transaction can change a key twice.
@@ -49,8 +51,8 @@ pub(super) struct Loaded {
 impl Survey {
     pub(super) fn of(snapshot: &Snapshot, progress: &mut Progress) -> Result<Survey, LoadFailure> {
         let compacted = snapshot.compacted()?.unwrap_or(Revision::FIRST);
-        let mut survey =
-            Survey { revision: compacted.max(Revision::FIRST), newest: HashMap::new(), records: 0 };
+        let (revision, leases) = (compacted.max(Revision::FIRST), snapshot.leases()?);
+        let mut survey = Survey { revision, newest: HashMap::new(), records: 0, leases };
         for record in snapshot.records()? {
             let Record { revision, key, version } = record?;
             survey.records += 1;
@@ -83,7 +85,7 @@ impl Survey {
     ) -> Result<Loaded, LoadFailure> {
         let mut loaded = Loaded { keys: 0, leases: 0, revision };
         let mut leases = HashSet::from([LeaseId::NONE]);
-        for (lease, ttl_secs) in snapshot.leases()? {
+        for &(lease, ttl_secs) in &self.leases {
             import.lease(lease, ttl_secs).await?;
             leases.insert(lease);
             loaded.leases += 1;

@@ -1,4 +1,4 @@
-use std::fs::{File, TryLockError};
+use std::fs::{DirEntry, File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use snapshot::Snapshot;
@@ -30,5 +30,8 @@ pub(super) fn open(file: &Path, as_it_is: bool) -> Result<Snapshot, ImportComman
 /// The log of the etcd that a file is of: `member/wal` of `member/snap/db`.
 fn log_of(file: &Path) -> Option<PathBuf> {
     let log = file.canonicalize().ok()?.parent()?.parent()?.join("wal");
-    log.is_dir().then_some(log)
+    // An empty one is where the log's own disk is not mounted. One that cannot be read is complained of when it is read.
+    let is_of_log = |entry: DirEntry| entry.path().extension().is_some_and(|extension| extension == "wal");
+    let is_there = log.read_dir().map_or(log.is_dir(), |entries| entries.flatten().any(is_of_log));
+    is_there.then_some(log)
 }
