@@ -259,14 +259,31 @@ impl Loader {
         self.next.push((Entry::new(key.as_slice(), meta), tag));
         self.index.live += 1;
         if self.next.len() == block::ENTRIES_LOADED {
+            self.end_block();
+        }
+    }
+
+    /// One for keys that lie behind all of this one, and are added at the same time.
+    pub(crate) fn for_later_keys(&self) -> Loader {
+        Loader { index: Index { hasher: self.index.hasher.clone(), ..Index::default() }, next: Vec::new() }
+    }
+
+    /// Adds the keys of one that [`Loader::for_later_keys`] has made.
+    pub(crate) fn append(&mut self, later: Loader) {
+        self.end_block();
+        self.index.blocks.extend(later.index.blocks);
+        self.index.live += later.index.live;
+        self.next = later.next;
+    }
+
+    fn end_block(&mut self) {
+        if !self.next.is_empty() {
             self.index.blocks.push(Block::of(self.next.drain(..)));
         }
     }
 
     pub(crate) fn finish(mut self) -> Index {
-        if !self.next.is_empty() {
-            self.index.blocks.push(Block::of(self.next.into_iter()));
-        }
+        self.end_block();
         self.index.bounds =
             Bounds::new(self.index.blocks.iter().skip(1).map(|block| block.first_key().into()));
         self.index

@@ -189,12 +189,7 @@ impl Store {
         settings: Settings,
         presence: Presence,
     ) -> Result<(Store, Candidate), OpenFailure> {
-        let leadership = Leadership::new(world.engine.clone(), settings.space.clone(), settings.leader_lease);
-        // A started process owns nothing, and is another one than the one before it.
-        let owner = Incarnation(world.random.next_u128());
-        let started_at = Duration::ZERO;
-        let mut opening =
-            Opening { world, settings, leadership, role: Arc::default(), owner, started_at, presence };
+        let mut opening = Opening::new(world, settings, presence);
         let (identity, loaded) = loop {
             match opening.begin().await {
                 // An engine that is shared comes back by itself, and nobody may be there who would start this process again.
@@ -301,6 +296,21 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
+    fn new(world: World, settings: Settings, presence: Presence) -> Opening {
+        let leadership = Leadership::new(world.engine.clone(), settings.space.clone(), settings.leader_lease);
+        // A started process owns nothing, and is another one than the one before it.
+        let owner = Incarnation(world.random.next_u128());
+        Opening {
+            world,
+            settings,
+            leadership,
+            role: Arc::default(),
+            owner,
+            started_at: Duration::ZERO,
+            presence,
+        }
+    }
+
     /// As whom this process takes partitions over.
     pub(crate) fn owner(&self) -> Incarnation {
         self.owner

@@ -1,10 +1,12 @@
 //! What a process reads before it serves: the state of the user keys, and, when it leads, that of the system partition.
 
+use std::iter::once;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use engine::{Direction, KeySpan, Scan, Snapshot};
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::Span;
 use layout::log::PartitionId;
@@ -20,7 +22,7 @@ use crate::error::ReadFailure;
 use crate::events::{
     LOGS_AT_ONCE_MAX, empty_log, newest_slot, newest_slot_from, partition_map, reclaimed_of,
 };
-use crate::index::Index;
+use crate::index::{Index, Loader};
 use crate::replica::Position;
 use crate::system::{Holds, Tables, Trail};
 
@@ -28,6 +30,8 @@ use crate::system::{Holds, Tables, Trail};
 const RECORDS_PER_PAGE: usize = 8192;
 /// And of about this many bytes.
 const BYTES_PER_PAGE: usize = 8 << 20;
+/// The index is read in so many pieces at the same time, each a page at a time. On TiKV they are cut where regions end.
+pub(super) const INDEX_PIECES_MAX: usize = 8;
 
 /// What one snapshot tells of the user keys.
 pub(super) struct Loaded {
@@ -136,16 +140,32 @@ impl Opening {
         }
     }
 
-    async fn load_index(&self, snapshot: &dyn Snapshot) -> Result<Index, ReadFailure> {
+    pub(super) async fn load_index(&self, snapshot: &dyn Snapshot) -> Result<Index, ReadFailure> {
+        let Span { start, end } = self.settings.space.index_span();
+        let all = KeySpan { start: start.clone(), end: Some(end.clone()) };
+        let borders = self.world.engine.split_points(all, INDEX_PIECES_MAX).await?;
+        let (starts, ends) = (once(start).chain(borders.clone()), borders.into_iter().chain(once(end)));
         let mut loader = Index::loader();
-        let space = &self.settings.space;
-        self.scan(snapshot, space.index_span(), |key, value| {
-            let (key, meta): (Key, KeyMeta) = space.decode_index(key, value)?;
+        let pieces = starts.zip(ends).map(|(start, end)| Span { start, end });
+        let reading: Vec<_> =
+            pieces.map(|piece| self.load_piece(snapshot, piece, loader.for_later_keys()).boxed()).collect();
+        try_join_all(reading).await?.into_iter().for_each(|piece| loader.append(piece));
+        Ok(loader.finish())
+    }
+
+    async fn load_piece(
+        &self,
+        snapshot: &dyn Snapshot,
+        piece: Span,
+        mut loader: Loader,
+    ) -> Result<Loader, ReadFailure> {
+        self.scan(snapshot, piece, |key, value| {
+            let (key, meta): (Key, KeyMeta) = self.settings.space.decode_index(key, value)?;
             loader.add(&key, meta);
             Ok(())
         })
         .await?;
-        Ok(loader.finish())
+        Ok(loader)
     }
 
     async fn load_tables(&self, snapshot: &dyn Snapshot) -> Result<Tables, ReadFailure> {

@@ -6,7 +6,10 @@ use async_trait::async_trait;
 use base::{ManualClock, SeededRandom, Shutdown};
 use bytes::Bytes;
 use engine::{MemoryEngine, ReadError, Scan, ScanPage, Usage};
+use model::{KeyMeta, KeyRange, LeaseId};
+use tokio::sync::Barrier;
 
+use super::loading::INDEX_PIECES_MAX;
 use super::takeover::Silence;
 use super::*;
 
@@ -191,4 +194,41 @@ async fn a_look_that_is_held_up_while_nothing_can_be_read_is_no_silence() {
     engine.is_away.store(true, Ordering::Relaxed);
     assert_eq!(engine.within(3 * LEASE.length, &mut leading).await, None);
     assert!(*engine.is_locked.borrow());
+}
+
+/// A snapshot whose scans each wait until so many are under way.
+struct Together(Box<dyn Snapshot>, Barrier);
+
+#[async_trait]
+impl Snapshot for Together {
+    async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        self.0.get(key).await
+    }
+
+    async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        self.0.get_many(keys).await
+    }
+
+    async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
+        self.1.wait().await;
+        self.0.scan(scan).await
+    }
+}
+
+#[tokio::test]
+async fn the_pieces_of_the_index_are_read_at_the_same_time_and_are_one_afterwards() {
+    let (engine, space) = (Arc::new(Troubled::default()), KeySpace::default());
+    let keys: Vec<_> = (0..5000).map(|number| format!("{number:04}").into_bytes()).collect();
+    let (create_revision, mod_revision) = (Revision::FIRST, Revision::FIRST);
+    let meta = KeyMeta { create_revision, mod_revision, version: 1, lease: LeaseId::NONE, value_len: 0 };
+    let mut batch = engine::Batch::new();
+    for record in keys.iter().map(|key| space.index_key(key)) {
+        batch.put(record.clone(), space.encode_index(&record, &meta));
+    }
+    engine.commit(batch).await.unwrap();
+    let snapshot = Together(engine.snapshot().await.unwrap(), Barrier::new(INDEX_PIECES_MAX));
+    let opening = Opening::new(engine.world(1), leased(), Presence::default());
+    let index = engine.within(LEASE.length, opening.load_index(&snapshot)).await.unwrap().unwrap();
+    assert_eq!(index.sample(&KeyRange::all(), Revision::FIRST, usize::MAX), keys);
+    assert!(index.len() == keys.len() && keys.iter().all(|key| index.newest(key) == Some(meta)));
 }
