@@ -51,6 +51,8 @@ pub enum PlantedBug {
     SnapshotOfAnyAge,
     /// R9: a transaction without a clear answer is rolled back, though its commit request may have left.
     RollbackAfterCommit,
+    /// R10: who reads an old revision from the engine does not look there how far history is compacted.
+    CompactedUnread,
     /// R15: a transaction is told what it has seen of a batch that fails.
     ToldOfFailedBatch,
     /// R18: the revision of a batch that fails is shown, and given out again.
@@ -59,6 +61,8 @@ pub enum PlantedBug {
     TakeoverUnsettled,
     /// R20: a leader goes on however few it hears.
     LeadsAlone,
+    /// R23: what a compaction has freed is given back in another order than it was replaced in.
+    ReclaimsOutOfOrder,
     /// R26: founding a store does not look whether somebody has.
     FounderOverwrites,
     /// R27: a call that may have reached another server is sent again.
@@ -92,14 +96,16 @@ impl PlantedBug {
     ];
 
     /// The rules of the protocol that no model has, taken out. Each has a test that fails then: see `is_found_by`.
-    pub const RULES: [PlantedBug; 10] = [
+    pub const RULES: [PlantedBug; 12] = [
         PlantedBug::CollectsOverLocks,
         PlantedBug::SnapshotOfAnyAge,
         PlantedBug::RollbackAfterCommit,
+        PlantedBug::CompactedUnread,
         PlantedBug::ToldOfFailedBatch,
         PlantedBug::FailedRevisionShown,
         PlantedBug::TakeoverUnsettled,
         PlantedBug::LeadsAlone,
+        PlantedBug::ReclaimsOutOfOrder,
         PlantedBug::FounderOverwrites,
         PlantedBug::SentAgain,
         PlantedBug::FutureUnasked,
@@ -130,10 +136,12 @@ impl PlantedBug {
             PlantedBug::CollectsOverLocks => "collects-over-locks",
             PlantedBug::SnapshotOfAnyAge => "snapshot-of-any-age",
             PlantedBug::RollbackAfterCommit => "rollback-after-commit",
+            PlantedBug::CompactedUnread => "compacted-unread",
             PlantedBug::ToldOfFailedBatch => "told-of-failed-batch",
             PlantedBug::FailedRevisionShown => "failed-revision-shown",
             PlantedBug::TakeoverUnsettled => "takeover-unsettled",
             PlantedBug::LeadsAlone => "leads-alone",
+            PlantedBug::ReclaimsOutOfOrder => "reclaims-out-of-order",
             PlantedBug::FounderOverwrites => "founder-overwrites",
             PlantedBug::SentAgain => "sent-again",
             PlantedBug::FutureUnasked => "future-unasked",

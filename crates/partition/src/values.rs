@@ -2,6 +2,7 @@ mod cache;
 
 use std::sync::Arc;
 
+use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Engine, Snapshot};
 use layout::KeySpace;
@@ -157,6 +158,7 @@ impl Values {
         snapshot: &dyn Snapshot,
     ) -> Result<Option<Revision>, ReadFailure> {
         match snapshot.get(&self.space.compacted_key()).await? {
+            Some(_) if is_planted(PlantedBug::CompactedUnread) => Ok(None),
             Some(record) => Ok(Some(self.space.decode_compacted(&record)?)),
             None => Ok(None),
         }

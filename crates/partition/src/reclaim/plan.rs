@@ -1,5 +1,6 @@
 //! What some slots of a log have freed, in the batches that delete it.
 
+use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use layout::KeySpace;
 use layout::log::{Body, LogRecord, PartitionId, Slot};
@@ -48,6 +49,9 @@ impl Plan {
             // A filler stays too: behind it, the batch whose place it took may still be on its way.
             let stays = matches!(record.body, Body::Takeover | Body::Filler) || *next_body == Body::Takeover;
             plan.add((!stays).then(|| space.log_key(partition, *slot)), Some(*slot));
+        }
+        if is_planted(PlantedBug::ReclaimsOutOfOrder) {
+            plan.parts.reverse();
         }
         plan
     }

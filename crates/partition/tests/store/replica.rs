@@ -283,6 +283,23 @@ async fn what_a_follower_reads_while_the_owner_reclaims_is_compacted_and_not_abs
     assert_eq!(view.range(&all).await.map(drop), Err(ReadFailure::Compacted(newest)));
 }
 
+/// No index says here which keys there were: nothing but the compacted revision tells that one is missing.
+#[tokio::test]
+async fn a_list_from_the_engine_by_who_has_not_heard_of_a_compaction_is_not_short() {
+    let owner = Machine::start(forgetful()).await;
+    owner.put("a", "1").await;
+    let old = owner.put("b", "1").await;
+    owner.put("a", "2").await;
+    let newest = owner.put("a", "3").await;
+    let (follower, _candidate) = owner.follower(2).await;
+    follower.store.replica().catch_up(Through::Published(newest)).await.unwrap();
+    let view = follower.store.keys.serializable_view(ReadRevision::At(old)).await.unwrap();
+    assert_eq!(view.count(&KeyRange::all()).await, Ok(2));
+    owner.compact(newest.get()).await;
+    let listed = view.range(&model::RangeOp::of(KeyRange::all())).await;
+    assert_eq!(listed.map(|listed| listed.versions.len()), Err(ReadFailure::Compacted(newest)));
+}
+
 #[tokio::test]
 async fn who_has_missed_what_was_compacted_must_load_anew_and_does_not_lead() {
     let owner = Machine::start(forgetful()).await;

@@ -3,6 +3,12 @@
 use base::{PlantedBug, is_found_by};
 
 #[test]
+fn r10_what_was_reclaimed_is_not_absent() {
+    let test = "replica::a_list_from_the_engine_by_who_has_not_heard_of_a_compaction_is_not_short";
+    assert!(is_found_by(PlantedBug::CompactedUnread, test).unwrap());
+}
+
+#[test]
 fn r15_nothing_of_a_failed_batch_is_told() {
     let test = "visibility::a_failure_that_was_seen_on_a_batch_that_fails_is_not_told";
     assert!(is_found_by(PlantedBug::ToldOfFailedBatch, test).unwrap());
@@ -19,6 +25,12 @@ fn r19_a_takeover_settles_what_the_dead_have_left() {
     let test =
         "settling::what_the_dead_have_left_is_settled_before_the_log_is_read_and_again_before_it_is_loaded";
     assert!(is_found_by(PlantedBug::TakeoverUnsettled, test).unwrap());
+}
+
+#[test]
+fn r23_versions_go_in_the_order_in_which_they_were_replaced() {
+    let test = "compaction::a_crash_within_a_slot_that_has_freed_much_raises_no_key_from_the_dead";
+    assert!(is_found_by(PlantedBug::ReclaimsOutOfOrder, test).unwrap());
 }
 
 #[test]
