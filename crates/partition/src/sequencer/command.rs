@@ -1,0 +1,178 @@
+//! What a sequencer is asked to do, what it answers, and what can be told of a command before it is evaluated.
+
+use base::{PlantedBug, is_planted};
+use layout::system::Alarm;
+use model::{Key, LeaseId, Op, PutLease, Revision, Txn};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use crate::error::TxnFailure;
+use crate::outcome::{BranchOutcome, Unread};
+use crate::traced::{Step, Traced};
+use crate::values::Found;
+
+/// Of the length of a key, so much counts as one change more.
+const KEY_BYTES_PER_CHANGE: usize = 128;
+
+/// What the sequencer is asked to do.
+pub(crate) enum Command {
+    Txn(Txn, Reply<Evaluated>),
+    /// Delete up to so many of the partition's keys that hang on a lease.
+    DeleteAttached(LeaseId, usize, Reply<Detached>),
+}
+
+/// Where an answer goes, and the room in the queue that the command takes until then.
+pub(crate) struct Reply<T> {
+    pub(crate) to: oneshot::Sender<Result<T, TxnFailure>>,
+    pub(crate) room: OwnedSemaphorePermit,
+    pub(crate) weight_bytes: usize,
+    /// How many partitions were known when the command was sent where it is: it belongs there as long as there are no more.
+    pub(crate) partitions: usize,
+    /// Of a request that is traced.
+    pub(crate) traced: Option<Box<Traced>>,
+}
+
+/// The outcome of a transaction, its ranges still to be loaded.
+pub(crate) struct Evaluated {
+    pub(crate) revision: Revision,
+    /// Whether it changed anything.
+    pub(crate) changed: bool,
+    pub(crate) branch: BranchOutcome<Unread, Found>,
+}
+
+/// What became of the keys that hung on a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Detached {
+    /// How many keys were deleted now.
+    pub deleted: usize,
+    /// How many still hang on it. One partition counts only so far that this is 0 if and only if none does.
+    pub left: usize,
+}
+
+/// A command that was evaluated, and what it will answer when the batch is durable.
+pub(crate) enum Done {
+    Txn {
+        txn: Txn,
+        reply: Reply<Evaluated>,
+        /// A failure too is only true once what it was seen on is durable.
+        answer: Result<Evaluated, TxnFailure>,
+        puts: bool,
+    },
+    Detached {
+        lease: LeaseId,
+        count: usize,
+        reply: Reply<Detached>,
+        answer: Detached,
+    },
+}
+
+impl Done {
+    /// Gives the answer.
+    pub(crate) fn answer(self) {
+        match self {
+            Done::Txn { reply, answer, .. } => reply.answer(answer),
+            Done::Detached { reply, answer, .. } => reply.answer(Ok(answer)),
+        }
+    }
+
+    /// Gives this answer instead.
+    pub(crate) fn fail(self, failure: &TxnFailure) {
+        match self {
+            Done::Txn { reply, answer: Err(seen), .. } if is_planted(PlantedBug::ToldOfFailedBatch) => {
+                reply.answer(Err(seen));
+            }
+            Done::Txn { reply, .. } => reply.answer(Err(failure.clone())),
+            Done::Detached { reply, .. } => reply.answer(Err(failure.clone())),
+        }
+    }
+
+    /// The command again.
+    pub(super) fn command(self) -> Command {
+        match self {
+            Done::Txn { txn, reply, .. } => Command::Txn(txn, reply),
+            Done::Detached { lease, count, reply, .. } => Command::DeleteAttached(lease, count, reply),
+        }
+    }
+}
+
+impl Command {
+    /// The leases that some way through it puts keys on.
+    pub(super) fn leases(&self) -> Vec<LeaseId> {
+        match self {
+            Command::Txn(txn, _) => leases_of(txn),
+            Command::DeleteAttached(..) => Vec::new(),
+        }
+    }
+
+    pub(crate) fn fail(self, failure: TxnFailure) {
+        match self {
+            Command::Txn(_, reply) => reply.answer(Err(failure)),
+            Command::DeleteAttached(_, _, reply) => reply.answer(Err(failure)),
+        }
+    }
+}
+
+pub(super) fn changes_of(txn: &Txn, of_range: usize) -> usize {
+    let ops = txn.success.iter().chain(&txn.failure);
+    let changes = ops.map(|op| match op {
+        Op::Range(_) => 0,
+        Op::Put(put) => changes_for(&put.key),
+        Op::Delete(delete) if delete.range.is_single() => 1,
+        Op::Delete(_) => of_range,
+        Op::Txn(nested) => changes_of(nested, of_range),
+    });
+    changes.fold(0, usize::saturating_add)
+}
+
+pub(super) fn may_change(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Range(_) => false,
+        Op::Put(_) | Op::Delete(_) => true,
+        Op::Txn(nested) => may_change(nested),
+    })
+}
+
+/// As in etcd: without space nothing is put, and with damage nothing is changed.
+pub(super) fn is_forbidden(txn: &Txn, alarm: Alarm) -> bool {
+    match alarm {
+        Alarm::NoSpace => may_put(txn),
+        Alarm::Corrupt => may_change(txn),
+    }
+}
+
+fn may_put(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Range(_) | Op::Delete(_) => false,
+        Op::Put(_) => true,
+        Op::Txn(nested) => may_put(nested),
+    })
+}
+
+fn leases_of(txn: &Txn) -> Vec<LeaseId> {
+    let of_op = |op: &Op| match op {
+        Op::Range(_) | Op::Delete(_) => Vec::new(),
+        Op::Put(put) => match put.lease {
+            PutLease::Set(lease) if !lease.is_none() => vec![lease],
+            PutLease::Set(_) | PutLease::Keep => Vec::new(),
+        },
+        Op::Txn(nested) => leases_of(nested),
+    };
+    txn.success.iter().chain(&txn.failure).flat_map(of_op).collect()
+}
+
+impl<T> Reply<T> {
+    pub(super) fn begin(&mut self, step: Step) {
+        if let Some(traced) = &mut self.traced {
+            traced.begin(step);
+        }
+    }
+
+    pub(super) fn answer(self, answer: Result<T, TxnFailure>) {
+        // A client that has gone away hears nothing; what it asked for has happened all the same.
+        let _ = self.to.send(answer);
+        drop(self.room);
+    }
+}
+
+pub(super) fn changes_for(key: &Key) -> usize {
+    1 + key.as_slice().len() / KEY_BYTES_PER_CHANGE
+}

@@ -1,0 +1,186 @@
+//! Evaluates the commands of a round in order, each on what those before it have changed. Nothing is durable yet.
+
+use bytes::Bytes;
+use model::Txn;
+
+use super::command::{changes_for, is_forbidden};
+use super::{Command, Detached, Done, Evaluated, Round, Sequencer};
+use crate::error::{ReadFailure, TxnFailure};
+use crate::evaluate::{Evaluation, NotEvaluated, Pending, Present, delete_attached, evaluate, take_back};
+use crate::index::Index;
+use crate::outcome::{BranchOutcome, Unread};
+use crate::state::State;
+use crate::traced::Step;
+use crate::values::Found;
+
+/// A transaction that keeps asking for other values is given up. Each round decides the compares of one more level
+/// of nesting, and no decoder lets more than a hundred levels through.
+const ROUNDS_MAX: usize = 128;
+/// A transaction may compare and keep values of so many bytes together: more than 128 of the largest by default.
+const NEEDED_BYTES_MAX: usize = 256 << 20;
+/// What a key takes in memory that a transaction has looked at, about.
+const LOOKED_AT_KEY_BYTES: usize = 200;
+
+impl Sequencer {
+    /// Evaluates commands until the round has grown by as much as a batch takes. Answers the others.
+    pub(super) async fn evaluate_all(&mut self, commands: Vec<Command>, round: &mut Round) -> Vec<Command> {
+        let mut commands = commands.into_iter();
+        for command in commands.by_ref() {
+            self.evaluate(command, round).await;
+            if round.grown_bytes >= self.shared.batch.bytes_max {
+                break;
+            }
+        }
+        match &mut round.numbers {
+            Some(numbers) if !round.pending.is_empty() => self.source.keep(numbers, self.newest),
+            Some(_) => self.only_looked(round),
+            None => {}
+        }
+        commands.collect()
+    }
+
+    /// Nothing was changed: the numbers go back, and nobody is told one that another partition has on its way, and may
+    /// never use; nor may anybody have read at it.
+    fn only_looked(&mut self, round: &mut Round) {
+        self.give_all_back(round);
+        self.newest = self.source.newest(round.told, &self.shared);
+        for done in &mut round.done {
+            let Done::Txn { answer, .. } = done else { continue };
+            match answer {
+                Ok(evaluated) if evaluated.branch.reads_above(self.newest) => {
+                    *answer = Err(ReadFailure::FutureRevision.into());
+                }
+                Ok(evaluated) => {
+                    evaluated.revision = self.newest;
+                    evaluated.branch.observed_at(self.newest);
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    pub(super) fn give_all_back(&self, round: &mut Round) {
+        round.begun = None;
+        if let Some(numbers) = round.numbers.take() {
+            self.source.came_to_nothing(numbers);
+        }
+    }
+
+    async fn evaluate(&mut self, command: Command, round: &mut Round) {
+        let before = round.pending.len();
+        match command {
+            Command::Txn(txn, mut reply) => {
+                reply.begin(Step::Evaluate);
+                let branch = self.evaluate_txn(&txn, round).await;
+                let changes = round.pending.get(before..).unwrap_or_default();
+                let changed = !changes.is_empty();
+                let puts = changes.iter().any(|pending| pending.object.is_some());
+                let answer = branch.map(|branch| Evaluated { revision: self.newest, changed, branch });
+                round.done.push(Done::Txn { txn, reply, answer, puts });
+            }
+            Command::DeleteAttached(lease, count, reply) => {
+                let deleted_max = if self.has_attached(lease) { count } else { 0 };
+                let range = self.shared.look_up(|map| map.range(self.place()));
+                let mut state = self.shared.state.write();
+                let State { index, attachments, .. } = &mut *state;
+                let present = self.present(index, round);
+                let of_lease = (lease, &range, deleted_max);
+                let (changes, left) = delete_attached(of_lease, present, attachments, &round.pending);
+                let answer = Detached { deleted: changes.len(), left };
+                drop(state);
+                self.keep(changes, round);
+                round.done.push(Done::Detached { lease, count, reply, answer });
+            }
+        }
+    }
+
+    async fn evaluate_txn(
+        &mut self,
+        txn: &Txn,
+        round: &mut Round,
+    ) -> Result<BranchOutcome<Unread, Found>, TxnFailure> {
+        if let Some(alarm) = round.alarms.iter().find(|alarm| is_forbidden(txn, **alarm)) {
+            return Err(TxnFailure::Alarm(*alarm));
+        }
+        let mut needed_bytes = 0;
+        for _ in 0..ROUNDS_MAX {
+            let evaluated = {
+                let mut state = self.shared.state.write();
+                let evaluated = evaluate(txn, self.present(&mut state.index, round));
+                within(self.shared.batch.changes_max, evaluated, &mut state.index)
+            };
+            match evaluated {
+                Ok(Evaluation { pending, branch, looked_at }) => {
+                    round.grown_bytes += looked_at * LOOKED_AT_KEY_BYTES;
+                    self.keep(pending, round);
+                    return Ok(branch);
+                }
+                Err(NotEvaluated::Failed(failure)) => return Err(failure),
+                // Only this loop changes the state, so that what is fetched now is still the newest then.
+                Err(NotEvaluated::Needs(mut found)) => {
+                    found.sort_unstable_by(|one, other| one.object_key.cmp(&other.object_key));
+                    found.dedup_by(|one, other| one.object_key == other.object_key);
+                    let bytes = found.iter().map(|found| found.len(false)).sum::<usize>();
+                    needed_bytes += bytes;
+                    if needed_bytes > NEEDED_BYTES_MAX {
+                        let reason =
+                            format!("it compares or keeps values of more than {NEEDED_BYTES_MAX} bytes");
+                        return Err(TxnFailure::TooDear(reason));
+                    }
+                    round.grown_bytes += bytes;
+                    self.fetch(found, round).await?;
+                }
+            }
+        }
+        Err(TxnFailure::Unavailable("the transaction needs too many values one after another".to_owned()))
+    }
+
+    /// Puts the values of these versions at hand.
+    async fn fetch(&self, needed: Vec<Found>, round: &mut Round) -> Result<(), TxnFailure> {
+        let mut found = Vec::with_capacity(needed.len());
+        for version in needed {
+            match round.key_value_of(&version) {
+                Some(key_value) => drop(round.at_hand.insert(version.object_key, key_value)),
+                None => found.push(version),
+            }
+        }
+        let keys: Vec<Bytes> = found.iter().map(|found| found.object_key.clone()).collect();
+        let values = self.shared.values.load(found, self.newest).await?;
+        round.at_hand.extend(keys.into_iter().zip(values));
+        Ok(())
+    }
+
+    fn present<'a>(&'a self, index: &'a mut Index, round: &'a Round) -> Present<'a> {
+        Present {
+            space: &self.shared.space,
+            index,
+            leases: round.leases.as_ref(),
+            values: &round.at_hand,
+            revision: self.newest,
+            compacted: self.shared.compacted(),
+            changes_max: self.shared.batch.changes_max,
+        }
+    }
+
+    fn keep(&mut self, pending: Vec<Pending>, round: &mut Round) {
+        if !pending.is_empty() {
+            self.newest = self.newest.next();
+            round.pending.extend(pending);
+        }
+    }
+}
+
+/// Refuses what changes too many keys, and takes that back.
+fn within(
+    changes_max: usize,
+    evaluated: Result<Evaluation, NotEvaluated>,
+    index: &mut Index,
+) -> Result<Evaluation, NotEvaluated> {
+    let Ok(Evaluation { pending, .. }) = &evaluated else { return evaluated };
+    let changes = pending.iter().map(|pending| changes_for(&pending.change.key)).sum();
+    if changes <= changes_max {
+        return evaluated;
+    }
+    take_back(pending, index);
+    Err(NotEvaluated::Failed(TxnFailure::TooLarge(changes, changes_max)))
+}
