@@ -216,6 +216,7 @@ spec:
             - --name=$(POD_NAME)
             - --engine=tikv
             - --pd-endpoints=basic-pd.tikv:2379
+            - "--initial-partition-splits=kubernetes"
             - --listen-client-urls=http://0.0.0.0:2379
             - --advertise-client-urls=http://$(POD_NAME).orlop-peers.orlop.svc.cluster.local:2379
             - --listen-peer-urls=http://0.0.0.0:2380

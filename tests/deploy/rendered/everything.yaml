@@ -318,6 +318,7 @@ spec:
             - --engine=tikv
             - --pd-endpoints=pd-0.pd.tikv:2379,pd-1.pd.tikv:2379,pd-2.pd.tikv:2379
             - --key-prefix=cluster-a/
+            - "--initial-partition-splits=/registry/leases/,/registry/pods/"
             - --listen-client-urls=https://[::]:2379
             - --advertise-client-urls=https://$(POD_NAME).store-a-peers.orlop.svc.cluster.example:2379
             - --listen-peer-urls=https://[::]:2380

@@ -1,6 +1,7 @@
 # Every value differs from the chart's own.
 pdEndpoints: [pd-0.pd.tikv:2379, pd-1.pd.tikv:2379, pd-2.pd.tikv:2379]
 keyPrefix: cluster-a/
+initialPartitionSplits: /registry/leases/,/registry/pods/
 nameOverride: store
 fullnameOverride: store-a
 image: {repository: registry.example/orlop, tag: 1.2.3, pullPolicy: Always}
