@@ -22,7 +22,7 @@ use std::hint::black_box;
 use std::ops::{BitXor, ControlFlow};
 
 use bytes::Bytes;
-use model::{Change, ChangeKind, Key, KeyMeta, KeyRange, Revision};
+use model::{Change, ChangeKind, Key, KeyMeta, KeyRange, RangeEnd, Revision};
 
 use block::Block;
 use bounds::Bounds;
@@ -73,15 +73,41 @@ impl Index {
         self.counts(range, revision).map(|(_, count)| count).sum()
     }
 
+    /// As [`Index::count`], of so much of `range` as takes about as long as to look at `keys_max` keys; and the rest of it.
+    pub(crate) fn count_some(
+        &self,
+        range: &KeyRange,
+        revision: Revision,
+        keys_max: usize,
+    ) -> (usize, Option<KeyRange>) {
+        if range.is_single() {
+            return (self.count(range, revision), None);
+        }
+        let (mut all, mut looked_at) = (0, 0);
+        for (block, count) in self.counts(range, revision) {
+            if looked_at > keys_max
+                && let Ok(first) = Key::new(Bytes::copy_from_slice(block.first_key()))
+            {
+                return (all, range.starting_at(&first));
+            }
+            all += count;
+            looked_at += if block.knows_count(revision) { 1 } else { block.len() };
+        }
+        (all, None)
+    }
+
     /// The blocks that may have keys of `range`, and how many of these exist as of `revision`.
     fn counts(&self, range: &KeyRange, revision: Revision) -> impl Iterator<Item = (&Block, usize)> {
-        self.blocks_from(range.start()).map_while(move |block| {
-            let count = match block.position_in(range) {
-                block::Position::Behind => return None,
-                block::Position::Inside => block.count(revision),
-                block::Position::Across => block.keys_in(range, revision).count(),
-            };
-            Some((block, count))
+        let first = self.block_of(range.start());
+        let last = match range.end() {
+            RangeEnd::Single => first,
+            RangeEnd::Before(end) => self.block_of(end),
+            RangeEnd::Unbounded => self.blocks.len(),
+        };
+        // Of those between them no key is looked at: each would have to be fetched from memory.
+        (first..=last).zip(self.blocks_from(range.start())).map(move |(at, block)| {
+            let is_whole = first < at && at < last;
+            (block, if is_whole { block.count(revision) } else { block.keys_in(range, revision).count() })
         })
     }
 

@@ -1,5 +1,6 @@
 //! Reads at one exact revision: from the index while history reaches back that far, else from the object records.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -19,6 +20,8 @@ use crate::values::Found;
 /// One look at the index takes at most this many keys, so that a long list holds writers up for well under a
 /// millisecond at a time.
 const KEYS_PER_LOOK_MAX: usize = 2048;
+/// And so many where it only counts them, which it has to where keys were written since the revision.
+const KEYS_PER_COUNT_MAX: usize = 32_768;
 /// One step over the object records takes at most this many.
 const RECORDS_PER_STEP_MAX: usize = 4096;
 /// A step for few keys takes this many records for each: enough for keys that are written now and then.
@@ -230,16 +233,24 @@ impl View {
     }
 
     async fn count_anew(&self, range: &KeyRange) -> Result<usize, ReadFailure> {
-        if range.is_empty() {
-            return Ok(0);
-        }
-        {
-            let state = self.shared.state.read();
-            if self.revision >= state.history.floor() {
-                return Ok(state.index.count(range, self.revision));
+        let (mut count, mut rest) = (0, Some(Cow::Borrowed(range)));
+        while let Some(range) = rest.filter(|rest| !rest.is_empty()) {
+            let Some((some, after)) = self.count_in_index(&range) else {
+                return Ok(count + Box::pin(self.count_in_engine(&range)).await?);
+            };
+            (count, rest) = (count + some, after.map(Cow::Owned));
+            if rest.is_some() {
+                tokio::task::yield_now().await;
             }
         }
-        Box::pin(self.count_in_engine(range)).await
+        Ok(count)
+    }
+
+    /// The keys at the beginning of `range`, and its rest; `None` when the index has forgotten the revision.
+    fn count_in_index(&self, range: &KeyRange) -> Option<(usize, Option<KeyRange>)> {
+        let state = self.shared.state.read();
+        let is_known = self.revision >= state.history.floor();
+        is_known.then(|| state.index.count_some(range, self.revision, KEYS_PER_COUNT_MAX))
     }
 
     async fn count_in_engine(&self, range: &KeyRange) -> Result<usize, ReadFailure> {
@@ -419,11 +430,15 @@ impl View {
     ) -> Result<(Vec<Found>, Option<Key>), ReadFailure> {
         let mut found = Vec::with_capacity(versions.len().min(limits.keys_max));
         let mut bytes = 0;
-        for group in versions.chunks(OBJECTS_PER_READ_MAX) {
+        let mut rest = versions.as_slice();
+        while let Some(first) = rest.first() {
             if !found.is_empty() && (bytes >= limits.bytes_max || found.len() == limits.keys_max) {
-                return Ok((found, group.first().map(|version| version.key.clone())));
+                return Ok((found, Some(first.key.clone())));
             }
-            let known = self.known_to_index(group);
+            let (keys_max, bytes_max) =
+                (limits.keys_max - found.len(), limits.bytes_max.saturating_sub(bytes));
+            let known = self.known_to_index(rest, ChunkLimits { keys_max, bytes_max, ..limits });
+            let group = rest.split_off(..known.len()).unwrap_or_default();
             let unknown = group.iter().zip(&known).filter(|(_, meta)| meta.is_none());
             let object_keys: Vec<Bytes> = unknown.map(|(version, _)| version.object_key.clone()).collect();
             // On TiKV even a read of nothing asks PD.
@@ -449,13 +464,29 @@ impl View {
     }
 
     /// Most keys still have the version that they had: the index knows that it is one, and all about it.
-    fn known_to_index(&self, versions: &[Version]) -> Vec<Option<KeyMeta>> {
+    ///
+    /// Of the first of `versions`, at least one: so many that the others among them fill one read, or that there is no `room` for more.
+    fn known_to_index(&self, versions: &[Version], room: ChunkLimits) -> Vec<Option<KeyMeta>> {
         let state = self.shared.state.read();
-        let newest = |version: &Version| {
+        let (mut known, mut unknown, mut bytes) = (Vec::new(), 0, 0);
+        for version in versions.iter().take(KEYS_PER_LOOK_MAX) {
             let meta = state.index.newest(version.key.as_slice());
-            meta.filter(|meta| meta.mod_revision == version.revision)
-        };
-        versions.iter().map(newest).collect()
+            let meta = meta.filter(|meta| meta.mod_revision == version.revision);
+            known.push(meta);
+            match meta {
+                Some(_) if room.keys_only => bytes += version.key.as_slice().len(),
+                Some(meta) => bytes += version.key.as_slice().len() + meta.value_len as usize,
+                None => unknown += 1,
+            }
+            // The unknown ones may all be deletions.
+            if unknown == OBJECTS_PER_READ_MAX
+                || known.len() - unknown >= room.keys_max
+                || bytes >= room.bytes_max
+            {
+                break;
+            }
+        }
+        known
     }
 
     /// What the record of a version says; `None` where it is a deletion.

@@ -1,6 +1,4 @@
-use std::cmp::Ordering;
-
-use model::{Change, KeyRange, Revision};
+use model::{Change, KeyRange, RangeEnd, Revision};
 
 use super::entries::Entries;
 use super::entry::{Entry, Replaced};
@@ -26,16 +24,6 @@ pub(super) struct Block {
     live: usize,
     /// At or above the revision of every version in the block.
     newest: Revision,
-}
-
-/// How a block lies to a range of keys.
-pub(super) enum Position {
-    /// All of its keys are in the range.
-    Inside,
-    /// Some may be.
-    Across,
-    /// It begins behind the range, and so do all blocks after it.
-    Behind,
 }
 
 impl Block {
@@ -70,24 +58,26 @@ impl Block {
         self.entries.get(key)
     }
 
-    pub(super) fn position_in(&self, range: &KeyRange) -> Position {
-        let (Some(first), Some(last)) =
-            (self.entries.ascending(0).next(), self.entries.ascending(0).next_back())
-        else {
-            return Position::Across;
+    /// The entries of `range`, in order. Only keys near its ends are looked at.
+    fn entries_in(&self, range: &KeyRange) -> impl Iterator<Item = &Entry> {
+        let start = self.heads.find(range.start(), &self.entries);
+        let (Ok(from) | Err(from)) = start;
+        let (Ok(to) | Err(to)) = match range.end() {
+            RangeEnd::Single => start.map(|at| at + 1),
+            RangeEnd::Before(end) => self.heads.find(end, &self.entries),
+            RangeEnd::Unbounded => Err(self.entries.len()),
         };
-        if range.compare_to_end(&first.key) != Ordering::Less {
-            Position::Behind
-        } else if range.contains(&first.key) && range.contains(&last.key) {
-            Position::Inside
-        } else {
-            Position::Across
-        }
+        self.entries.ascending(from).take(to.saturating_sub(from))
+    }
+
+    /// Whether [`Block::count`] need not look at each key.
+    pub(super) fn knows_count(&self, revision: Revision) -> bool {
+        self.newest <= revision
     }
 
     /// How many keys of the block exist as of `revision`.
     pub(super) fn count(&self, revision: Revision) -> usize {
-        if self.newest <= revision {
+        if self.knows_count(revision) {
             return self.live;
         }
         self.entries.unordered().iter().filter(|entry| entry.at(revision).is_some()).count()
@@ -95,8 +85,7 @@ impl Block {
 
     /// The keys of `range` in the block that exist as of `revision`.
     pub(super) fn keys_in(&self, range: &KeyRange, revision: Revision) -> impl Iterator<Item = &[u8]> {
-        let inside = self.entries.ascending(0).filter(|entry| range.contains(&entry.key));
-        inside.filter(move |entry| entry.at(revision).is_some()).map(|entry| &*entry.key)
+        self.entries_in(range).filter(move |entry| entry.at(revision).is_some()).map(|entry| &*entry.key)
     }
 
     /// Puts a change `into` the entry of its key, which says what it replaced there: `None` where that has stayed as it was.

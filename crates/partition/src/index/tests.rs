@@ -66,6 +66,14 @@ fn assert_tells(index: &Index, state: &BTreeMap<Key, KeyMeta>, revision: Revisio
             .collect();
         assert_eq!(listed(index, &range, revision), expected, "{range:?} at {revision}");
         assert_eq!(index.count(&range, revision), expected.len(), "{range:?} at {revision}");
+        let portions = std::iter::successors(Some(index.count_some(&range, revision, 0)), |(_, rest)| {
+            Some(index.count_some(rest.as_ref()?, revision, 0))
+        });
+        assert_eq!(
+            portions.map(|(count, _)| count).sum::<usize>(),
+            expected.len(),
+            "{range:?} at {revision}"
+        );
         let every_nth = expected.iter().step_by(expected.len().div_ceil(7).max(1));
         let sample: Vec<_> = every_nth.map(|(key, _)| key.bytes().clone()).collect();
         assert_eq!(index.sample(&range, revision, 7), sample, "{range:?} at {revision}");

@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 
 /// Of so many pieces the rest is remembered: of lists that are read at the same time, each is then counted once.
 const RESTS_MAX: usize = 256;
+/// A list that has so many takes no more from others: a fast one would push out the one that a slow one needs. Several may read the same.
+const RESTS_OF_A_LIST_MAX: usize = 8;
 /// What is left behind a key that is longer is counted again.
 const REST_BYTES_MAX: usize = 4 << 10;
 
@@ -28,7 +30,11 @@ impl Rests {
         let Some(range) = copy_of(range) else { return };
         let mut rests = self.0.lock();
         if rests.len() == RESTS_MAX {
-            rests.pop_front();
+            let is_of_list =
+                |(at, of, _): &(Revision, KeyRange, _)| *at == revision && of.end() == range.end();
+            let has_enough = rests.iter().filter(|rest| is_of_list(rest)).count() >= RESTS_OF_A_LIST_MAX;
+            let oldest = rests.iter().position(|rest| !has_enough || is_of_list(rest));
+            rests.remove(oldest.unwrap_or(0));
         }
         rests.push_back((revision, range, count));
     }
@@ -80,6 +86,16 @@ mod tests {
         let known =
             [range(1), range(0), between("a", &long)].map(|of| rests.nearest(REVISION, &of).is_some());
         assert_eq!(known, [true, false, false]);
+    }
+
+    #[test]
+    fn a_fast_list_does_not_push_out_a_slow_one() {
+        let rests = Rests::default();
+        rests.remember(REVISION, &between("a", "b"), 7);
+        (0..2 * RESTS_MAX)
+            .for_each(|piece| rests.remember(REVISION, &between(&format!("c{piece:03}"), "d"), 1));
+        assert!(rests.nearest(REVISION, &between("a", "b")).is_some());
+        assert_eq!(rests.nearest(REVISION, &between("c511", "d")).unwrap().skipped, between("c511", "c511"));
     }
 
     #[test]

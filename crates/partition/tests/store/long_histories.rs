@@ -1,6 +1,7 @@
 //! Histories beyond what one step of anything takes.
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use model::{DeleteOp, KeyRange, LeaseId, Op, RangeOp, ReadRevision, Revision, Txn};
 
@@ -84,6 +85,36 @@ async fn who_reads_a_list_in_pieces_has_its_rest_counted_once() {
     // Other servers were asked for the two pieces in between.
     let (left, reads) = list.piece(KeyRange::from(&key("0039").successor())).await;
     assert_eq!((left, reads), (4960, reads_for_own));
+}
+
+#[tokio::test]
+async fn keys_that_were_written_since_are_read_together_however_far_apart_they_lie() {
+    let list = OldList::without(KeyRange::below("0")).await;
+    let puts = (0..5000).step_by(30).map(|number| put_op(&format!("{number:04}"), "y", LeaseId::NONE));
+    list.0.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap();
+    let (count, reads) = list.piece(KeyRange::all()).await;
+    assert_eq!(count, 5000);
+    assert!(reads < 30, "{reads} reads for 167 keys");
+}
+
+#[tokio::test]
+async fn a_long_count_lets_others_write_and_is_of_its_revision() {
+    const KEYS: usize = 80_000;
+    let machine = Machine::start(retentive()).await;
+    let write = async |step: usize| {
+        let puts = (0..KEYS).step_by(step).map(|number| put_op(&format!("{number:05}"), "", LeaseId::NONE));
+        machine.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap().revision
+    };
+    let view = machine.store.keys.view(ReadRevision::At(write(1).await)).await.unwrap();
+    write(100).await;
+    let all = KeyRange::all();
+    let mut count = std::pin::pin!(view.count(&all));
+    assert!(count.as_mut().now_or_never().is_none(), "it has let go of the index");
+    machine
+        .txn(Txn::only(Op::Delete(DeleteOp { range: KeyRange::from(&key("7")), return_previous: false })))
+        .await
+        .unwrap();
+    assert_eq!(count.await, Ok(KEYS));
 }
 
 #[tokio::test]
