@@ -64,6 +64,11 @@ pub(crate) struct Pending {
     pub(crate) follows: Revision,
 }
 
+/// kube-apiserver writes a revision there before each compaction, and compacts only if it could (`etcd3/compact.go`).
+const COMPACTOR_KEY: &[u8] = b"compact_rev_key";
+/// The digits of any revision.
+const COMPACTOR_VALUE_BYTES_MAX: u32 = 20;
+
 /// What a transaction did.
 #[derive(Debug)]
 pub(crate) struct Evaluation {
@@ -427,6 +432,12 @@ impl Run<'_> {
 }
 
 impl Pending {
+    /// Whether it is new data, for which a full disk has no space. What a compaction begins with is not: that makes space.
+    pub(crate) fn adds_data(&self) -> bool {
+        let ChangeKind::Put(meta) = self.change.kind else { return false };
+        self.change.key.as_slice() != COMPACTOR_KEY || meta.value_len > COMPACTOR_VALUE_BYTES_MAX
+    }
+
     /// The lease that the key hangs on afterwards.
     pub(crate) fn lease_after(&self) -> LeaseId {
         match &self.change.kind {

@@ -72,7 +72,7 @@ impl Round {
     }
 
     fn puts(&self) -> bool {
-        self.pending.iter().any(|pending| pending.object.is_some())
+        self.pending.iter().any(Pending::adds_data)
     }
 
     /// The value of a version that the round itself has put.

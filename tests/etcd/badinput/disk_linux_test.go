@@ -74,6 +74,28 @@ func TestAFullDiskRefusesWritesAndLosesNothing(t *testing.T) {
 	s.mustHave("key000", "")
 }
 
+// kube-apiserver compacts only after it has written where: so a disk that is full of history is emptied without anybody's help.
+func TestADiskFullOfHistoryIsEmptiedByWhatKubernetesDoes(t *testing.T) {
+	disk := harness.Mount(t, 0, fmt.Sprintf("size=%d", diskBytes))
+	s := start(t, harness.DataDir(filepath.Join(disk, "data")))
+	value := strings.Repeat("x", diskWriteSize)
+	var refused error
+	for written := 0; refused == nil && written < 2*diskBytes/diskWriteSize; written++ {
+		refused = s.put("key", value)
+	}
+	requireStatus(t, rpctypes.ErrGRPCNoSpace, refused)
+	requireStatus(t, rpctypes.ErrGRPCNoSpace, s.put("small", "1"))
+	marked, err := s.kv.Put(s.context(), &pb.PutRequest{Key: []byte("compact_rev_key"), Value: []byte("12345")})
+	if err != nil {
+		t.Fatalf("the compactor's write on a full disk: %v", err)
+	}
+	if _, err := s.kv.Compact(s.context(), &pb.CompactionRequest{Revision: marked.Header.Revision}); err != nil {
+		t.Fatalf("compacting on a full disk: %v", err)
+	}
+	harness.Eventually(t, "there is room again", func() bool { return s.put("after", value) == nil })
+	s.mustHave("key", value)
+}
+
 func TestAReadOnlyDataDirectoryIsRefused(t *testing.T) {
 	t.Parallel()
 	disk := harness.Mount(t, syscall.MS_RDONLY, "")

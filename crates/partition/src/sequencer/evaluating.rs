@@ -74,7 +74,7 @@ impl Sequencer {
                 let branch = self.evaluate_txn(&txn, round).await;
                 let changes = round.pending.get(before..).unwrap_or_default();
                 let changed = !changes.is_empty();
-                let puts = changes.iter().any(|pending| pending.object.is_some());
+                let puts = changes.iter().any(Pending::adds_data);
                 let answer = branch.map(|branch| Evaluated { revision: self.newest, changed, branch });
                 round.done.push(Done::Txn { txn, reply, answer, puts });
             }

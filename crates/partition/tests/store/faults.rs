@@ -212,6 +212,17 @@ async fn a_full_disk_refuses_puts_and_lets_deletions_of_the_same_batch_pass() {
 }
 
 #[tokio::test]
+async fn a_full_disk_takes_what_kube_apiserver_writes_before_it_compacts() {
+    let machine = Machine::start(retentive()).await;
+    machine.engine.script_commits([CommitFault::NoSpace]);
+    let (more, mark) = tokio::join!(
+        machine.txn(put("compact_rev_key", &"1".repeat(100))),
+        machine.txn(put("compact_rev_key", "12345"))
+    );
+    assert!(matches!(more, Err(TxnFailure::NoSpace(_))) && mark.is_ok(), "{more:?} {mark:?}");
+}
+
+#[tokio::test]
 async fn what_becomes_a_put_without_the_put_before_it_is_refused_alone() {
     let machine = Machine::start(retentive()).await;
     machine.put("x", "").await;
