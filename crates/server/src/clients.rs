@@ -70,6 +70,8 @@ pub(crate) struct Client {
     bytes: AtomicUsize,
     /// Calls that were refused.
     refused: AtomicUsize,
+    /// Answers that were thrown away.
+    lost: AtomicUsize,
     turns: Turns,
     /// Places for refused calls that are read to their end.
     discards: Arc<Semaphore>,
@@ -136,6 +138,7 @@ impl Clients {
                 probes: AtomicUsize::new(0),
                 bytes: AtomicUsize::new(0),
                 refused: AtomicUsize::new(0),
+                lost: AtomicUsize::new(0),
                 turns: Turns::default(),
                 discards: Arc::new(Semaphore::new(DISCARDS_MAX)),
             }),

@@ -17,6 +17,8 @@ pub(super) const PROBES_MAX: usize = 1024;
 pub(crate) const ROOM_TIME_MAX: Duration = Duration::from_secs(5);
 /// The pause after a client had no room for an answer, or for an event.
 pub(crate) const ROOM_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// A message on a stream that is never refused: a keep-alive, a question for progress, the beginning or end of a watch.
+const SPARED_BYTES_MAX: usize = 1 << 10;
 /// What a header takes in memory beside its name and its value, about.
 const HEADER_BYTES: usize = 100;
 
@@ -131,12 +133,16 @@ impl Caller {
     }
 
     /// Whether a large answer of another server is thrown away, which the log then tells: the client has twice its bytes in memory.
-    /// One that takes its answers has no more than once and what is on its way.
+    /// One that takes its answers has that only while it lists very much at once, and then its new calls are refused, too.
     pub(crate) fn loses_answer(&self) -> bool {
-        let Client { limits, bytes, .. } = self.client().as_ref();
+        let Client { limits, bytes, lost, .. } = self.client().as_ref();
         let loses = bytes.load(Ordering::Relaxed) / 2 > limits.bytes_per_client_max;
-        if loses {
-            self.refuse();
+        if loses && (lost.fetch_add(1, Ordering::Relaxed) + 1).is_power_of_two() {
+            warn!(
+                client = %self.seat.address,
+                "answers of another server are thrown away, though the calls have happened: their client has twice \
+                 --max-inflight-bytes-per-client in memory"
+            );
         }
         loses
     }
@@ -179,11 +185,13 @@ impl Call {
     }
 
     /// A message of so many bytes is about to be received; the one before it has been dealt with. Refused when it is
-    /// too much.
-    pub(crate) fn receive(&self, bytes: usize) -> Result<(), Status> {
+    /// too much, unless it is a small one `of_stream`: that would end the stream, and with it watches or leases, whose clients then
+    /// ask for far more.
+    pub(crate) fn receive(&self, bytes: usize, of_stream: bool) -> Result<(), Status> {
         let before = self.request_bytes.swap(0, Ordering::Relaxed);
         self.caller.client().bytes.fetch_sub(before, Ordering::Relaxed);
-        if !self.caller.client().has_room(bytes) {
+        let is_spared = of_stream && bytes <= SPARED_BYTES_MAX;
+        if !is_spared && !self.caller.client().has_room(bytes) {
             return Err(self.caller.refuse());
         }
         self.caller.client().bytes.fetch_add(bytes, Ordering::Relaxed);

@@ -101,9 +101,9 @@ fn bytes_are_bounded_and_given_back() {
     let clients = Clients::new(limits());
     let caller = caller(&clients, "192.0.2.1");
     let call = caller.begin_call(0).unwrap();
-    call.receive(60).unwrap();
-    assert!(caller.begin_call(0).unwrap().receive(41).is_err());
-    call.receive(90).unwrap();
+    call.receive(60, false).unwrap();
+    assert!(caller.begin_call(0).unwrap().receive(41, false).is_err());
+    call.receive(90, false).unwrap();
     // An answer may go beyond, but nothing new begins then.
     call.answer(20);
     assert!(caller.begin_call(0).is_err());
@@ -112,7 +112,7 @@ fn bytes_are_bounded_and_given_back() {
     call.taken(1000);
     assert_eq!(caller.client().bytes.load(Ordering::Relaxed), 90);
     assert!(caller.begin_call(11).is_err(), "headers count too");
-    assert!(caller.begin_call(10).unwrap().receive(1).is_err());
+    assert!(caller.begin_call(10).unwrap().receive(1, false).is_err());
     drop(call);
     assert_eq!(caller.client().bytes.load(Ordering::Relaxed), 0);
     assert_eq!(caller.client().calls.load(Ordering::Relaxed), 0);

@@ -97,7 +97,7 @@ impl<B> RequestBody<B> {
             return Err(Status::resource_exhausted(text));
         }
         if let Some((call, clock)) = &self.call
-            && let Err(no_room) = call.receive(length)
+            && let Err(no_room) = call.receive(length, !self.is_single)
         {
             if !self.is_single {
                 return Err(no_room);

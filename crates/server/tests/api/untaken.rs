@@ -7,10 +7,13 @@ use prost::Message;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest, TxnRequest,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
 use crate::clients::{LOOK_INTERVAL, limited};
 use crate::harness::{PATIENCE, TestServer, all, eventually, op, put_of, range_of};
@@ -312,6 +315,41 @@ async fn calls_about_many_keys_that_end_late_are_not_answered_beyond_the_clients
         drop(narrow);
         eventually(async || server.try_put(put_of("other", "")).await.ok()).await;
     }
+    server.stop().await;
+}
+
+/// etcd's client gives a watch up that ends with this refusal, and kube-apiserver lists everything anew.
+#[tokio::test]
+async fn streams_of_a_client_without_room_stay_open_whatever_little_it_says() {
+    let server = TestServer::start_with(limited(|limits| limits.bytes_per_client_max = 1 << 20)).await;
+    for key in ["a", "b", "c"] {
+        server.put(key, &"v".repeat(500_000)).await;
+    }
+    server.lease().lease_grant(LeaseGrantRequest { id: 7, ttl: 3600 }).await.unwrap();
+    let ((ask, asked), (beat, beats)) = (mpsc::channel(1), mpsc::channel(1));
+    let mut told = server.watch().watch(ReceiverStream::new(asked)).await.unwrap().into_inner();
+    let mut renewed = server.lease().lease_keep_alive(ReceiverStream::new(beats)).await.unwrap().into_inner();
+    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "k".into(), ..Default::default() });
+    ask.send(WatchRequest { request_union: Some(create) }).await.unwrap();
+    assert!(told.message().await.unwrap().unwrap().created);
+
+    let mut narrow = Narrow::connect(server.address, 1000).await;
+    narrow.ask("POST", "/etcdserverpb.KV/Range", Some(&message_of(&all()))).await;
+    assert!(narrow.answered().await);
+    assert!(server.try_put(put_of("other", "")).await.is_err(), "it has no room");
+    let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
+    ask.send(WatchRequest { request_union: Some(progress) }).await.unwrap();
+    beat.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 3600);
+    drop(narrow);
+    eventually(async || {
+        server.clock.advance(Duration::from_millis(100));
+        server.try_put(put_of("other", "")).await.ok()
+    })
+    .await;
+    server.clock.advance(Duration::from_millis(100));
+    assert!(!told.message().await.unwrap().unwrap().canceled);
+    drop((ask, beat, told, renewed));
     server.stop().await;
 }
 
