@@ -92,7 +92,8 @@ pub(crate) fn variables_and_file(source: &dyn Source, problems: &mut Problems) -
     let path = config_file(&environment::parse(variables.clone(), &mut Problems::default()));
     if let Some(path) = path.filter(|path| !path.is_empty()) {
         let settings = file::parse(path.as_ref(), source, problems).into_iter();
-        let unset = |(name, _): &(OsString, _)| variables.iter().all(|(set, _)| set != name);
+        let unset =
+            |(name, _): &(OsString, _)| variables.iter().all(|(set, value)| set != name || value.is_empty());
         let further =
             settings.map(|(setting, value)| (setting.variable().into(), value.into())).filter(unset);
         variables.extend(further.collect::<Vec<_>>());

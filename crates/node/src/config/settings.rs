@@ -599,7 +599,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
         family: Family::Own,
         summary: "The most memory for requests and answers of one address",
         detail: "Above it, calls are refused with `etcdserver: too many requests`, and have not happened. Headers count as well, and what is watched. Answers count \
-                 until the client has taken them; one that is being made is finished, however large it is.",
+                 until the client has taken them; one that is being made is finished, however large it is. Above twice as much, \
+                 large answers of another server are thrown away, with `etcdserver: request timed out`.",
         set: |config, value| {
             let bytes = values::number(value, INFLIGHT_BYTES_MIN..=MEMORY_BYTES_MAX)?;
             config.client_limits.bytes_per_client_max =
@@ -675,7 +676,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
         family: Family::Own,
         summary: "A TOML file with settings",
         detail: "Its keys are the names of the flags without dashes in front. Environment variables and flags go \
-                 before it. It cannot name another file.",
+                 before it. It cannot name another file. Commands that open a store, such as `orlop restore`, have no such flag: \
+                 they read where the store is from the file that the variable names.",
         set: |config, value| {
             config.file = (!value.is_empty()).then(|| value.into());
             Ok(())

@@ -113,6 +113,7 @@ fn a_command_beside_a_server_means_the_store_that_its_file_names() {
     let names = |source: Fake, dir| format!("{:?}", read(&source).unwrap()).contains(dir);
     assert!(names(beside("restore backup"), "/of/file"));
     assert!(names(beside("restore backup").variable("ORLOP_DATA_DIR", "/of/variable"), "/of/variable"));
+    assert!(names(beside("restore backup").variable("ORLOP_DATA_DIR", ""), "/of/file"));
     assert!(names(beside("restore backup --data-dir=/of/flag"), "/of/flag"));
     let missing = args("check").variable("ORLOP_CONFIG_FILE", "a.toml").problems();
     assert!(missing[0].starts_with("a.toml: the configuration file cannot be read"), "{missing:?}");
