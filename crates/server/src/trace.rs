@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::SystemTime;
 
 use base::{Random, TRACE};
@@ -45,9 +45,8 @@ pub struct Tracing {
 pub(crate) struct Traces {
     tracing: Tracing,
     random: Arc<dyn Random>,
-    /// How many `changes` has: most of the time none, and then nobody has to lock it.
-    change_count: AtomicUsize,
-    /// In the order of their revisions.
+    /// The highest revision in `changes`. Most events lie above it, and then nobody has to lock that.
+    newest_traced: AtomicI64,
     changes: Mutex<VecDeque<TracedChange>>,
 }
 
@@ -61,7 +60,7 @@ struct TracedChange {
 
 impl Traces {
     pub(crate) fn new(tracing: Tracing, random: Arc<dyn Random>) -> Traces {
-        Traces { tracing, random, change_count: AtomicUsize::new(0), changes: Mutex::default() }
+        Traces { tracing, random, newest_traced: AtomicI64::new(0), changes: Mutex::default() }
     }
 
     /// The span of a client's call; none when it is not traced.
@@ -82,14 +81,19 @@ impl Traces {
         if is_traced { begin(path, parent) } else { Span::none() }
     }
 
-    /// A watcher is handed these events.
+    /// A watcher is handed these events, in the order of their revisions.
     pub(crate) fn delivered(&self, watch_id: i64, events: &[(Arc<Event>, Option<Bytes>)]) {
-        if self.change_count.load(Ordering::Acquire) == 0 {
+        let revision_of = |(event, _): &(Arc<Event>, _)| event.change.revision;
+        if events
+            .first()
+            .is_none_or(|first| revision_of(first).get() > self.newest_traced.load(Ordering::Acquire))
+        {
             return;
         }
         for change in self.changes.lock().iter_mut() {
-            let has = |(event, _): &(Arc<Event>, _)| event.change.revision == change.revision;
-            if change.deliveries >= DELIVERIES_MAX || !events.iter().any(has) {
+            if change.deliveries >= DELIVERIES_MAX
+                || events.binary_search_by_key(&change.revision, revision_of).is_err()
+            {
                 continue;
             }
             change.deliveries += 1;
@@ -116,7 +120,7 @@ impl Follower for Traces {
             changes.pop_front();
         }
         changes.push_back(TracedChange { revision, context, published_at, deliveries: 0 });
-        self.change_count.store(changes.len(), Ordering::Release);
+        self.newest_traced.fetch_max(revision.get(), Ordering::Release);
     }
 }
 
