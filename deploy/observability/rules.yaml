@@ -12,6 +12,16 @@ groups:
           summary: "{{ $labels.instance }} is not scraped"
           description: "The server does not answer for its metrics. With one process the whole store is down; on TiKV
             the others go on. Look at its log: the last line says why it stopped."
+      - alert: OrlopGone
+        # A pod that is not there is no target, and has no `up` that could be 0.
+        expr: max by (job) (max_over_time(up{job=~".*orlop.*"}[6h])) unless max by (job) (up{job=~".*orlop.*"})
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has no servers any more"
+          description: "The store is down: look why its pods are not scheduled. This ends by itself six hours after the last
+            one went, also if none has come back."
       - alert: OrlopNoLeader
         expr: etcd_server_has_leader{job=~".*orlop.*"} == 0
         for: 30s
@@ -31,11 +41,15 @@ groups:
           description: "Only one of them can write; another one that was paused finds out with its next batch. When it
             stays so, these are servers of several stores under one job: give each store a job of its own."
       - alert: OrlopLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total{job=~".*orlop.*"}[15m]) > 3
+        # By the term, which is the store's: a server that loses the lead begins its counters anew.
+        expr: |
+          max by (job) (orlop_leader_term{job=~".*orlop.*"})
+            - min by (job) (min_over_time(orlop_leader_term{job=~".*orlop.*"}[15m]) > 0)
+            > 3
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has seen {{ $value | humanize }} changes of leaders in 15 minutes"
+          summary: "{{ $labels.job }} has had {{ $value | humanize }} changes of leaders in 15 minutes"
           description: "Each is a gap of up to seconds for writes. Look for servers that restart, and for commits that
             take as long as --leader-lease (orlop_engine_commit_duration_seconds)."
       - alert: OrlopMemberNotHeard
@@ -80,13 +94,24 @@ groups:
           summary: "The engine of {{ $labels.instance }} does not take {{ $value | humanizePercentage }} of the batches"
           description: "Writes wait or fail. Embedded: look at the disk. TiKV: look at PD and the stores."
       - alert: OrlopDataDamaged
-        expr: increase(orlop_engine_reads_failed_total{job=~".*orlop.*", reason="corrupt"}[10m]) > 0
+        # TiKV reads a damaged record without complaint: its checksum is compared afterwards.
+        expr: |
+          sum by (job, instance) (increase(orlop_engine_reads_failed_total{job=~".*orlop.*", reason="corrupt"}[10m])) > 0
+            or sum by (job, instance) (increase(grpc_server_handled_total{job=~".*orlop.*", grpc_code="DataLoss"}[10m])) > 0
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has read what was not written"
           description: "The log names the file or the key. Keep a copy of the data, look at the disk, and restore from a
             backup what is damaged: a damaged value is never served."
+      - alert: OrlopCorruptAlarm
+        expr: max by (job) (orlop_alarms{job=~".*orlop.*", alarm="CORRUPT"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A client has raised the alarm CORRUPT in {{ $labels.job }}"
+          description: "Every change is refused, and no server is ready. Orlop never raises it by itself. See what `orlop check
+            --endpoints` finds, then disarm it (etcdctl alarm disarm)."
       - alert: OrlopNoSpace
         # With the alarm, writes are refused before the engine is asked.
         expr: |
@@ -205,11 +230,12 @@ groups:
           summary: "{{ $labels.instance }} refuses clients that take too much"
           description: "See docs/security.md, Limits for each client. Clients behind one proxy count as one."
       - alert: OrlopNotCompacted
-        # A process that has not seen a compaction says 0: then its start counts.
+        # A process that has not seen a compaction says 0: then its start counts. Only the leader sees one, and it may be new.
         expr: |
           time() - (etcd_debugging_mvcc_db_compaction_last{job=~".*orlop.*"} > 0
               or process_start_time_seconds{job=~".*orlop.*"}) > 3600
             and delta(etcd_debugging_mvcc_current_revision{job=~".*orlop.*"}[1h]) > 0
+            and changes(etcd_debugging_mvcc_compact_revision{job=~".*orlop.*"}[1h]) == 0
             and etcd_server_is_leader{job=~".*orlop.*"} == 1
         for: 10m
         labels:
@@ -218,6 +244,25 @@ groups:
           summary: "Nobody has compacted {{ $labels.instance }} for {{ $value | humanizeDuration }}"
           description: "The store grows with each change. kube-apiserver compacts every 5 minutes while it runs; where there
             is none, somebody else has to (etcdctl compact)."
+      - alert: OrlopNotReclaimed
+        expr: |
+          orlop_reclaimed_revision{job=~".*orlop.*"} < etcd_debugging_mvcc_compact_revision{job=~".*orlop.*"} offset 1h
+            and etcd_server_is_leader{job=~".*orlop.*"} == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has not deleted what a compaction freed an hour ago"
+          description: "The store grows though it is compacted. The log says why (reclaiming is held up): a damaged slot of the
+            log stops it for good, and `orlop check --endpoints` names that."
+      - alert: OrlopSafePointStuck
+        expr: increase(orlop_engine_reclaims_failed_total{job=~".*orlop.*"}[30m]) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot have its engine give space back"
+          description: "TiKV keeps all old versions meanwhile, and fills up. The log says why (old versions were not given up): one
+            region without a leader, anywhere in the cluster, is enough."
       - alert: OrlopFilesNearlyUsed
         expr: process_open_fds{job=~".*orlop.*"} / process_max_fds{job=~".*orlop.*"} > 0.8
         for: 10m

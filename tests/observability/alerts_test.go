@@ -196,11 +196,79 @@ func TestAStoreThatNobodyCompactsIsAnAlert(t *testing.T) {
 		has.gauge("etcd_debugging_mvcc_db_compaction_last", minutes, test.compacted)
 		has.gauge("process_start_time_seconds", minutes, test.started)
 		has.gauge("etcd_debugging_mvcc_current_revision", minutes, test.revision)
+		has.gauge("etcd_debugging_mvcc_compact_revision", minutes, test.compacted)
 		has.gauge("etcd_server_is_leader", minutes, func(int) float64 { return 1 })
 		for hour, want := range test.fires {
 			if at := begin.Add(time.Duration(hour+1) * time.Hour); has.fires(t, notCompacted, at) != want {
 				t.Errorf("%s: after %d hours OrlopNotCompacted fires: %v, expected %v", test.name, hour+1, !want, want)
 			}
+		}
+	}
+}
+
+// It has compacted nothing itself.
+func TestAServerThatHasLongFollowedIsNoAlertWhenItLeads(t *testing.T) {
+	const minutes = 121
+	var has scraped
+	has.gauge("etcd_debugging_mvcc_db_compaction_last", minutes, func(int) float64 { return 0 })
+	has.gauge("process_start_time_seconds", minutes, func(int) float64 { return float64(begin.Unix()) })
+	has.gauge("etcd_debugging_mvcc_current_revision", minutes, func(minute int) float64 { return float64(minute) })
+	has.gauge("etcd_debugging_mvcc_compact_revision", minutes, func(minute int) float64 { return float64(minute / 30) })
+	has.gauge("etcd_server_is_leader", minutes, func(minute int) float64 { return float64(minute / 110) })
+	if has.fires(t, alert(t, "OrlopNotCompacted"), begin.Add(2*time.Hour)) {
+		t.Error("OrlopNotCompacted fires")
+	}
+}
+
+func TestCompactionsThatAreNotCarriedOutAreAnAlertOfTheLeader(t *testing.T) {
+	const minutes = 121
+	for _, test := range []struct {
+		stuckAt int
+		leads   float64
+		fires   bool
+	}{{30, 1, true}, {110, 1, false}, {-1, 0, false}} {
+		var has scraped
+		has.gauge("etcd_debugging_mvcc_compact_revision", minutes, func(minute int) float64 { return float64(minute) })
+		has.gauge("orlop_reclaimed_revision", minutes, func(minute int) float64 { return float64(min(minute, test.stuckAt)) })
+		has.gauge("etcd_server_is_leader", minutes, func(int) float64 { return test.leads })
+		if has.fires(t, alert(t, "OrlopNotReclaimed"), begin.Add(2*time.Hour)) != test.fires {
+			t.Errorf("%+v: OrlopNotReclaimed fires: %v", test, !test.fires)
+		}
+	}
+}
+
+// Each of these is all that shows of the trouble.
+func TestWhatOneSeriesAloneTellsIsAnAlert(t *testing.T) {
+	const at = 30
+	steady := func(value float64) func(int) float64 { return func(int) float64 { return value } }
+	every := func(minutes int) func(int) float64 {
+		return func(minute int) float64 { return float64(1 + minute/minutes) }
+	}
+	for _, test := range []struct {
+		what, alert, series string
+		labels              []string
+		// lasts is for how many minutes the series is there.
+		lasts int
+		value func(minute int) float64
+		fires bool
+	}{
+		{"the last pod has gone", "OrlopGone", "up", nil, 10, steady(1), true},
+		{"a pod is there", "OrlopGone", "up", nil, at + 1, steady(1), false},
+		{"a term every minute", "OrlopLeaderChanges", "orlop_leader_term", nil, at + 1, every(1), true},
+		{"a term every ten minutes", "OrlopLeaderChanges", "orlop_leader_term", nil, at + 1, every(10), false},
+		{"a server that has just heard of its first leader", "OrlopLeaderChanges", "orlop_leader_term", nil, at + 1,
+			func(minute int) float64 { return float64(minute / at * 100) }, false},
+		{"damage on TiKV", "OrlopDataDamaged", "grpc_server_handled_total", []string{"grpc_code", "DataLoss"}, at + 1, every(5), true},
+		{"calls that work", "OrlopDataDamaged", "grpc_server_handled_total", []string{"grpc_code", "OK"}, at + 1, every(5), false},
+		{"no collection works", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(5), true},
+		{"one has failed", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(20), false},
+		{"the alarm", "OrlopCorruptAlarm", "orlop_alarms", []string{"alarm", "CORRUPT"}, at + 1, steady(1), true},
+		{"no alarm", "OrlopCorruptAlarm", "orlop_alarms", []string{"alarm", "CORRUPT"}, at + 1, steady(0), false},
+	} {
+		var has scraped
+		has.gauge(test.series, test.lasts, test.value, test.labels...)
+		if has.fires(t, alert(t, test.alert), begin.Add(at*time.Minute)) != test.fires {
+			t.Errorf("%s: %s fires: %v", test.what, test.alert, !test.fires)
 		}
 	}
 }

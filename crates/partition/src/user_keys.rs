@@ -321,6 +321,11 @@ impl UserKeys {
         }
     }
 
+    /// The newest compaction that this process has carried out in all partitions, but for what readers hold. Only a leader does.
+    pub fn reclaimed_through(&self) -> Option<Revision> {
+        self.rooms.all().iter().map(|room| *room.reclaimed.borrow()).min().flatten()
+    }
+
     /// Frees also what changes at the compacted revision itself have replaced, which is else kept for watchers until a later
     /// compaction: one that has still to be told of such a change with its previous value is cancelled as compacted.
     ///

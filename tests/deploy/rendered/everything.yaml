@@ -162,11 +162,13 @@ spec:
     - port: metrics
       path: /metrics
       interval: 15s
-      # The alerts take a job for one store, and releases in several namespaces may have one name.
+      # The alerts take a job for one store, and releases in several namespaces may have one name. They know it by
+      # the word orlop, which the name of a release need not have.
       relabelings:
         - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_service_name]
           separator: /
           targetLabel: job
+          replacement: orlop/$1
 ---
 # For clients that want one address. A connection stays with one server: give a client that can take them all endpoints,
 # one for each server, by their names under the service below.

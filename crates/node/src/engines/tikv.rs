@@ -16,6 +16,9 @@ use crate::listen::{Listening, open_to_clients};
 /// The pause between two tries to reach PD, each of which takes some seconds when nothing answers.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// A leader that lasts no longer than the usual pause has to do it too, or nobody does where they change often.
+const FIRST_COLLECTION_AFTER_MAX: Duration = Duration::from_secs(60);
+
 /// A machine whose time is off by less than this is as good as any.
 const OFF_BY: Duration = Duration::from_secs(10);
 
@@ -111,7 +114,9 @@ async fn forget_old_versions(
     clock: Arc<dyn Clock>,
     shutdown: Shutdown,
 ) -> Result<(), Infallible> {
-    while shutdown.or(clock.sleep_until(clock.now() + interval)).await.is_ok() {
+    let mut pause = interval.min(FIRST_COLLECTION_AFTER_MAX);
+    while shutdown.or(clock.sleep_until(clock.now() + pause)).await.is_ok() {
+        pause = interval;
         if let Ok(Err(error)) = shutdown.or(engine.reclaim()).await {
             warn!(%error, "old versions were not given up");
         }

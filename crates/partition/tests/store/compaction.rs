@@ -208,7 +208,9 @@ async fn the_last_batch_of_a_partition_that_is_written_no_more_frees_what_it_rep
     assert_eq!(machine.slots(USER).await.last().unwrap().1.revision.get(), 3, "its slot stays");
     let newest = machine.put("z", "1").await;
     engine.batches_and_snapshots();
+    assert_eq!(machine.store.keys.reclaimed_through(), Some(newest.previous()));
     machine.compact(newest.get()).await;
+    assert_eq!(machine.store.keys.reclaimed_through(), Some(newest));
     assert_eq!(engine.batches_and_snapshots().0.len(), 2, "the compaction, and the other partition");
 }
 

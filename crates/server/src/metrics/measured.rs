@@ -36,6 +36,7 @@ pub(crate) struct EngineMetrics {
     unavailable: Counter,
     corrupt: Counter,
     closed: Counter,
+    reclaims_failed: Counter,
     open_snapshots: Gauge,
     silence: Silence,
 }
@@ -85,6 +86,7 @@ impl EngineMetrics {
             unavailable: of_reason("unavailable"),
             corrupt: of_reason("corrupt"),
             closed: of_reason("closed"),
+            reclaims_failed: Counter::default(),
             open_snapshots: Gauge::default(),
             silence: Silence::default(),
         };
@@ -104,6 +106,9 @@ impl EngineMetrics {
         ] {
             registry.register(format!("orlop_engine_{name}"), help, histogram.clone());
         }
+        let help =
+            "How often the engine was to give space back and did not: on TiKV its safe point has not moved";
+        registry.register("orlop_engine_reclaims_failed", help, metrics.reclaims_failed.clone());
         let help = "Snapshots of the engine that are open";
         registry.register("etcd_mvcc_db_open_read_transactions", help, metrics.open_snapshots.clone());
         metrics
@@ -223,7 +228,9 @@ impl Engine for MeasuredEngine {
     }
 
     async fn reclaim(&self) -> Result<(), ReadError> {
-        self.engine.reclaim().await
+        let reclaimed = self.engine.reclaim().await;
+        self.metrics.reclaims_failed.inc_by(reclaimed.is_err().into());
+        reclaimed
     }
 
     async fn close(&self) {
@@ -306,11 +313,13 @@ mod tests {
         }
         drop(snapshot);
         engine.close().await;
-        assert!(engine.snapshot().await.is_err());
+        assert!(engine.snapshot().await.is_err() && engine.reclaim().await.is_err());
         let text = shown();
-        for line in
-            ["etcd_mvcc_db_open_read_transactions 0", "orlop_engine_reads_failed_total{reason=\"closed\"} 1"]
-        {
+        for line in [
+            "etcd_mvcc_db_open_read_transactions 0",
+            "orlop_engine_reclaims_failed_total 1",
+            "orlop_engine_reads_failed_total{reason=\"closed\"} 1",
+        ] {
             assert!(text.lines().any(|found| found == line), "{line} is missing in\n{text}");
         }
     }

@@ -14,7 +14,8 @@ const HEAD: &str = "\
 
 `GET /metrics` on the client port, and on those of `--listen-metrics-urls`: Prometheus text, or OpenMetrics for who asks
 for it. Names are etcd's where the meaning is, so that its dashboards and alerts work. The numbers begin at 0 with each
-start of the process. Counting is some atomic additions, without a lock; a call of the engine takes one small piece of
+start of the process, and on TiKV when a server that has lost the lead comes back.
+Counting is some atomic additions, without a lock; a call of the engine takes one small piece of
 memory more, a commit also a lock for a moment.
 
 [deploy/observability](../deploy/observability/README.md) has a dashboard and alert rules. In `orlop_` series `partition` 0 is

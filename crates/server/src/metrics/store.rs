@@ -32,6 +32,7 @@ pub(crate) struct ServerMetrics {
     keys: Gauge,
     current_revision: Gauge,
     compact_revision: Gauge,
+    reclaimed_revision: Gauge,
     version: Family<[(&'static str, &'static str); 1], Gauge>,
     cluster_version: Family<[(&'static str, &'static str); 1], Gauge>,
     is_learner: Gauge,
@@ -95,6 +96,8 @@ impl ServerMetrics {
         registry.register("etcd_server_leader_changes_seen", help, server.leader_changes.clone());
         let help = "Transactions that failed or timed out, for whatever reason of the store, or that their clients gave up";
         registry.register("etcd_server_proposals_failed", help, server.proposals_failed.clone());
+        let help = "The newest compacted revision below which this server has deleted what was freed; -1 for none, and unless it leads";
+        registry.register("orlop_reclaimed_revision", help, server.reclaimed_revision.clone());
         let help = "1 for the version of etcd's API that is served";
         registry.register("etcd_server_version", help, server.version.clone());
         registry.register("etcd_server_id", "1 for the id of this member", server.id.clone());
@@ -149,6 +152,7 @@ impl ServerMetrics {
         self.current_revision.set(revision);
         // etcd starts at -1.
         self.compact_revision.set(backend.store.keys.compacted().map_or(-1, model::Revision::get));
+        self.reclaimed_revision.set(backend.store.keys.reclaimed_through().map_or(-1, model::Revision::get));
         self.keys.set(i64::try_from(backend.store.keys.key_count()).unwrap_or(i64::MAX));
         for alarm in [Alarm::NoSpace, Alarm::Corrupt] {
             let is_raised = backend.store.system.is_raised(alarm);

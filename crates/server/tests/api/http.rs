@@ -89,6 +89,7 @@ async fn metrics_have_etcds_names() {
         "etcd_debugging_mvcc_keys_total 1",
         "etcd_debugging_mvcc_current_revision 2",
         "etcd_debugging_mvcc_compact_revision -1",
+        "orlop_reclaimed_revision -1",
         "etcd_debugging_mvcc_watch_stream_total 0",
         "etcd_debugging_mvcc_watcher_total 0",
         "etcd_debugging_mvcc_slow_watcher_total 0",

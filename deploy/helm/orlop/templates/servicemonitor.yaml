@@ -15,9 +15,11 @@ spec:
     - port: metrics
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
-      # The alerts take a job for one store, and releases in several namespaces may have one name.
+      # The alerts take a job for one store, and releases in several namespaces may have one name. They know it by
+      # the word orlop, which the name of a release need not have.
       relabelings:
         - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_service_name]
           separator: /
           targetLabel: job
+          replacement: orlop/$1
 {{- end }}
