@@ -27,6 +27,7 @@ const (
 // pagedListIsOneMoment: a list in pages shows one revision though the objects change between the pages.
 // Once as apiservers do by default, from their cache, and once by an apiserver without any cache, which
 // asks the store for each page.
+// In a fleet the keys that are still to come are split and moved meanwhile.
 func pagedListIsOneMoment(s *suite) {
 	ns := s.namespace("paged")
 	s.createMany(ns)
@@ -36,7 +37,7 @@ func pagedListIsOneMoment(s *suite) {
 	})
 	s.Run("FromTheCache", func(t *testing.T) {
 		on := &suite{T: t, Cluster: s.Cluster}
-		on.listInPages(s.Client, ns)
+		on.listInPages(s.Client, ns, listPage+100)
 	})
 	s.Run("FromTheStore", func(t *testing.T) {
 		on := &suite{T: t, Cluster: s.Cluster}
@@ -45,7 +46,7 @@ func pagedListIsOneMoment(s *suite) {
 			t.Cleanup(server.Kill)
 		}
 		on.must(err)
-		on.listInPages(server.Client, ns)
+		on.listInPages(server.Client, ns, listPage+200)
 	})
 	// In one request, which needs neither pages nor the default limit of clients.
 	all, err := s.Client.CoreV1().ConfigMaps(ns).List(s.Context(), metav1.ListOptions{})
@@ -87,8 +88,8 @@ func listed(i int) *corev1.ConfigMap {
 	}
 }
 
-// listInPages reads all pages and changes objects on pages that are still to come.
-func (s *suite) listInPages(client kubernetes.Interface, ns string) {
+// listInPages reads all pages and changes objects on pages that are still to come. A fleet is split at the object splitAt.
+func (s *suite) listInPages(client kubernetes.Interface, ns string, splitAt int) {
 	s.Helper()
 	maps := client.CoreV1().ConfigMaps(ns)
 	options := metav1.ListOptions{Limit: listPage}
@@ -98,6 +99,9 @@ func (s *suite) listInPages(client kubernetes.Interface, ns string) {
 		s.must(err)
 		if page == 0 {
 			version = list.ResourceVersion
+			if s.Store.IsFleet() {
+				s.must(s.Store.SplitAndMove(s.Context(), "/registry/configmaps/"+ns+"/"+listed(splitAt).Name))
+			}
 			s.changeLater(maps)
 		}
 		if list.ResourceVersion != version {

@@ -22,7 +22,19 @@ const (
 // rollingRestartFailsNoRequest stops and starts every server, one after the other, under writes: none of them fails,
 // nothing is lost, and no watch has to begin anew.
 func rollingRestartFailsNoRequest(s *suite) {
-	ns := s.namespace("rolling")
+	s.failsNoRequest("rolling", func(int) error { return s.Store.Roll(s.Context(), rollingGrace) })
+}
+
+// splitsFailNoRequest splits the partition that is written and watched between its writers, and moves the new one: as above.
+func splitsFailNoRequest(s *suite) {
+	s.failsNoRequest("split", func(round int) error {
+		return s.Store.SplitAndMove(s.Context(), fmt.Sprintf("/registry/configmaps/split/writer-%d", round+1))
+	})
+}
+
+// failsNoRequest disturbs the store several times while a new namespace is written and watched.
+func (s *suite) failsNoRequest(namespace string, disturb func(round int) error) {
+	ns := s.namespace(namespace)
 	defer s.expectHistoryKept(s.observeHistory())
 	watchers := s.startWatchers(ns)
 	maps := s.Client.CoreV1().ConfigMaps(ns)
@@ -49,13 +61,13 @@ func rollingRestartFailsNoRequest(s *suite) {
 		})
 	}
 	more()
-	for range rollingRounds {
-		s.must(s.Store.Roll(s.Context(), rollingGrace))
+	for round := range rollingRounds {
+		s.must(disturb(round))
 		more()
 	}
 	close(stop)
 	tasks.Wait()
 	records := s.settleAll(maps, slices.Concat(written...))
-	s.Logf("%d objects over %d restarts of servers", len(records), rollingRounds*3)
+	s.Logf("%d objects over %d rounds", len(records), rollingRounds)
 	watchers.expect(s, records)
 }

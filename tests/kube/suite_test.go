@@ -71,6 +71,7 @@ func TestKubernetesOnAFleet(t *testing.T) {
 		t.Skip("ORLOP_KUBE_STORE asks for one kind of store only")
 	}
 	startSuite(t, cluster.Fleet).run(everyday, []part{
+		{"SplitsFailNoRequest", splitsFailNoRequest},
 		{"RollingRestartFailsNoRequest", rollingRestartFailsNoRequest},
 		{"CrashOfTheLeaderLosesNothing", crashOfTheStoreLosesNothing},
 		{"ReadinessChecksAllPassAtTheEnd", readinessChecksAllPass},

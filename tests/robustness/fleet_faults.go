@@ -126,13 +126,21 @@ func cutOneOff(r *run) {
 	m.cable.Mend()
 }
 
-// failTheEngine lets some of the next calls to TiKV fail in one of the ways that it knows.
+// failTheEngine has both steps of commits refused, delayed and left without their answers, and waits until all of that was met.
+// Then some of the next calls to TiKV fail in any of the ways that it knows.
 func failTheEngine(r *run) {
 	if r.fleet.tikv.IsReal() {
 		r.Log("a real TiKV takes no faults to order: its regions move instead")
 		moveRegions(r)
 		return
 	}
+	r.fleet.engine("/clear")
+	for _, method := range []string{"KvPrewrite", "KvCommit"} {
+		for _, kind := range []string{"refuse", "delay", "lose"} {
+			r.fleet.engine("/inject", "method", method, "kind", kind, "count", "3", "skip", strconv.Itoa(r.random.Intn(10)), "ms", "300")
+		}
+	}
+	harness.Eventually(r.T, "commits have met their faults", func() bool { return r.fleet.engine("/unmet") == "0" })
 	methods := []string{"KvPrewrite", "KvCommit", "KvGet", "KvBatchGet", "KvScan"}
 	kinds := []string{"busy", "notleader", "epoch", "regionnotfound", "refuse", "lose", "delay", "hang", "stall"}
 	for range 3 + r.random.Intn(4) {

@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use authority::Authority;
 use base::{Clock, SystemClock};
-use clients::{connect, events_until, free_address, get, http, pause, put, try_get, watch, watched, went_on};
+use clients::{
+    connect, events_until, free_address, get, http, pause, put, try_get, watch, watch_as, watched, went_on,
+};
 use cluster::Cluster;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use members::{Member, PATIENT, members, members_with};
@@ -32,7 +34,7 @@ use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest,
     LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest,
-    PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{JoinRequest, Refusal};
@@ -269,13 +271,22 @@ async fn an_event_comes_to_a_server_once_however_many_watch_there() {
     let start = put(&to_leader, "k", "start").await.unwrap();
     let mut watchers = Vec::new();
     for _ in 0..100 {
-        let mut watcher = watch(&to_follower, "k", start).await;
+        // With the value before, as kube-apiserver asks.
+        let create = WatchCreateRequest {
+            key: "k".into(),
+            start_revision: start,
+            prev_kv: true,
+            ..Default::default()
+        };
+        let mut watcher = watch_as(&to_follower, create).await;
         events_until(&mut watcher, |value| value == "start").await;
         watchers.push(watcher);
     }
     let counted = ["orlop_replica_log_reads_total", "orlop_watch_history_reads_total"];
     let reads = || counted.map(|name| follower.metric(name).unwrap());
-    let before = reads();
+    let values_read =
+        || follower.metric(r#"orlop_engine_read_duration_seconds_count{call="get_many"}"#).unwrap();
+    let (before, values_read_before) = (reads(), values_read());
     let mut written = Vec::new();
     for number in 0..50 {
         let value = number.to_string();
@@ -284,7 +295,9 @@ async fn an_event_comes_to_a_server_once_however_many_watch_there() {
     for watcher in &mut watchers {
         assert_eq!(events_until(watcher, |value| value == "49").await, written);
     }
-    assert_eq!(reads(), before, "nothing is read for them");
+    assert_eq!(reads(), before, "no history is read for them");
+    let values_read = values_read() - values_read_before;
+    assert!(values_read <= 50, "{values_read} reads of the engine for 50 events");
     assert_eq!(leader.metric("orlop_leader_followers"), Some(1), "and there is one stream");
 }
 
@@ -438,7 +451,7 @@ async fn of_answers_that_a_client_does_not_take_only_some_are_kept_where_it_has_
     const CALLS: usize = 400;
     let cluster = Cluster::start();
     let arguments = [PATIENT, "--max-inflight-bytes-per-client=134217728"];
-    let [leader, follower] = members_with(&cluster, ["a", "b"], &arguments).await;
+    let [leader, mut follower] = members_with(&cluster, ["a", "b"], &arguments).await;
     put(&leader.connect().await, "large", &"x".repeat(1 << 20)).await.unwrap();
     let read = Op::RequestRange(RangeRequest { key: "large".into(), ..RangeRequest::default() });
     let txn = TxnRequest { success: vec![RequestOp { request: Some(read) }], ..TxnRequest::default() };
@@ -456,6 +469,7 @@ async fn of_answers_that_a_client_does_not_take_only_some_are_kept_where_it_has_
     // Twice the limit, and what the server's threads look at in the same moment.
     assert!((1..320).contains(&kept.len()), "{} answers of 1 MiB are kept", kept.len());
     assert!(lost.into_iter().all(|lost| lost.unwrap_err().message() == "etcdserver: request timed out"));
+    follower.program.log_line("answers of another server are thrown away");
     for answer in kept {
         assert_eq!(answer.unwrap().message().await.unwrap().unwrap().responses.len(), 1);
     }
@@ -656,20 +670,23 @@ async fn one_that_lost_the_leaders_stream_finds_all_of_it_in_the_log() {
     let start = put(&to_leader, "k", "start").await.unwrap();
     let mut watch_here = watch(&to_follower, "k", start).await;
     let mut seen = events_until(&mut watch_here, |value| value == "start").await;
+    let read_before = follower.metric("orlop_replica_log_reads_total");
     follower.program.signal(Signal::STOP);
     let mut written = seen.clone();
     // The leader gives the sleeper's stream up when no sign of life comes from it for a while.
-    let asleep = SystemClock.now();
-    let mut number = 0;
-    while SystemClock.now() - asleep < Duration::from_secs(5) || number < 50 {
+    let (mut number, mut missed) = (0, 0);
+    while missed < 50 {
+        missed += usize::from(leader.metric("orlop_leader_followers") == Some(0));
         let value = number.to_string();
         written.push((put(&to_leader, "k", &value).await.unwrap(), value));
         number += 1;
+        pause().await;
     }
     follower.program.signal(Signal::CONT);
     written.push((put(&to_leader, "k", "end").await.unwrap(), "end".to_owned()));
     seen.extend(events_until(&mut watch_here, |value| value == "end").await);
     assert_eq!(seen, written);
+    assert!(follower.metric("orlop_replica_log_reads_total") > read_before);
     assert_eq!(get(&to_follower, "k").await.as_deref(), Some("end"));
 }
 

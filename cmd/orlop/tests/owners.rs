@@ -18,9 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Clock, SystemClock};
-use clients::{free_address, get, http, pause, put, try_get, wanting_a_leader, watch_range, went_on};
+use clients::{free_address, get, http, pause, put, report, try_get, wanting_a_leader, watch_range, went_on};
 use cluster::Cluster;
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use members::{Member, PATIENT, members_with};
 use older::{Known, Older};
 use program::{failed, output};
@@ -28,8 +29,10 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
 };
 use proxy::{Proxy, start_behind_proxy_with};
 use rustix::process::Signal;
@@ -117,6 +120,45 @@ async fn every_server_writes_its_share_and_all_of_them_serve_every_key() {
     };
     assert_eq!(kv.delete_range(range).await.unwrap().into_inner().deleted, 6);
     owns(&members.iter().collect::<Vec<_>>(), &[2, 2, 2]).await;
+}
+
+/// What kube-apiserver does for a list from its cache, with each call at another server, after numbers were taken and not used.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quiet_watch_on_any_server_comes_as_far_as_a_read_on_another_one() {
+    let cluster = Cluster::start();
+    let members = spread_for_long(&cluster).await;
+    let channels = [members[0].connect().await, members[1].connect().await, members[2].connect().await];
+    let mut watches = Vec::new();
+    for channel in &channels {
+        let create = WatchCreateRequest { key: "/quiet".into(), ..WatchCreateRequest::default() };
+        let (ask, asked) = tokio::sync::mpsc::unbounded_channel();
+        ask.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).unwrap();
+        let asked = tokio_stream::wrappers::UnboundedReceiverStream::new(asked);
+        let mut told = WatchClient::new(channel.clone()).watch(asked).await.unwrap().into_inner();
+        assert!(told.message().await.unwrap().unwrap().created);
+        watches.push((ask, told));
+    }
+    for round in 0..12 {
+        let channel = &channels[round % 3];
+        let nothing = |key| DeleteRangeRequest { key: format!("{key}/absent").into(), ..Default::default() };
+        let deleted = KEYS.map(async |key| KvClient::new(channel.clone()).delete_range(nothing(key)).await);
+        let (deleted, written) = tokio::join!(try_join_all(deleted), put(channel, KEYS[round % 6], ""));
+        let headers = deleted.unwrap().into_iter().map(|answer| answer.into_inner().header.unwrap().revision);
+        let acknowledged = headers.fold(written.unwrap(), i64::max);
+        let probe = RangeRequest { key: "/quiet".into(), ..RangeRequest::default() };
+        let read = KvClient::new(channels[(round + 1) % 3].clone()).range(probe).await.unwrap();
+        let newest = read.into_inner().header.unwrap().revision;
+        assert!(newest >= acknowledged);
+        for (ask, told) in &mut watches {
+            let progress = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            while {
+                ask.send(WatchRequest { request_union: progress.clone() }).unwrap();
+                told.message().await.unwrap().unwrap().header.unwrap().revision < newest
+            } {
+                pause().await;
+            }
+        }
+    }
 }
 
 /// Who owns each partition, as the server shows it that answers for its state at this address.
@@ -535,14 +577,17 @@ async fn restart_in_turn(mut members: [Member; 3]) {
         while !wrote(get(&channel, "/f").await) {
             pause().await;
         }
+        let who = if members[going].leads().await { "the leader" } else { "an owner" };
         members[going].program.signal(Signal::TERM);
         members[going].start_again_after_end();
         members[going].ready().await;
         let everybody: Vec<_> = members.iter().collect();
         owns(&everybody, &[2, 2, 2]).await;
         stop.store(true, Ordering::SeqCst);
-        let written = futures_util::future::join_all(tasks).await;
-        check(&channel, start, written.into_iter().map(Result::unwrap).collect()).await;
+        let written = try_join_all(tasks).await.unwrap();
+        let longest = written.iter().map(|(_, written)| written.longest).max().unwrap();
+        report(&format!("while {who} was restarted, the slowest write was answered"), longest);
+        check(&channel, start, written).await;
         let delete = DeleteRangeRequest { key: b"/end".to_vec().into(), ..DeleteRangeRequest::default() };
         KvClient::new(channel).delete_range(delete).await.unwrap();
     }

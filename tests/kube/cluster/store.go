@@ -2,11 +2,15 @@ package cluster
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -222,6 +226,40 @@ func (s *Store) Roll(ctx context.Context, grace time.Duration) error {
 		}
 	}
 	return nil
+}
+
+// IsFleet says whether the store is several servers.
+func (s *Store) IsFleet() bool { return s.engine != nil }
+
+// SplitAndMove has a partition of a fleet begin at the key, and gives that to a server that does not lead.
+func (s *Store) SplitAndMove(ctx context.Context, key string) error {
+	leader, err := s.leader(ctx)
+	if err != nil {
+		return err
+	}
+	other := s.members[slices.IndexFunc(s.members, func(m *member) bool { return m != leader })]
+	said, err := s.partition(ctx, "split", "--output", "json", key)
+	if err != nil {
+		return err
+	}
+	var split struct{ Partition int }
+	if err := json.Unmarshal(said, &split); err != nil {
+		return fmt.Errorf("orlop partition split says %q: %w", said, err)
+	}
+	_, err = s.partition(ctx, "move", strconv.Itoa(split.Partition), other.name)
+	return err
+}
+
+// partition runs one of the commands `orlop partition`, and returns what it prints.
+func (s *Store) partition(ctx context.Context, verb string, args ...string) ([]byte, error) {
+	var complaint strings.Builder
+	command := exec.CommandContext(ctx, s.binary, append([]string{"partition", verb, "--endpoints", s.URLs()}, args...)...)
+	command.Stderr = &complaint
+	said, err := command.Output()
+	if err != nil {
+		return nil, fmt.Errorf("orlop partition %s: %w: %s", verb, err, &complaint)
+	}
+	return said, nil
 }
 
 // leader is the member that says of itself that it leads.

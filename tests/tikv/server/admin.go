@@ -24,6 +24,7 @@ const Usage = `  /split?key=K                    a region begins at K
                                   the next N calls of M (KvPrewrite, KvCommit, KvGet, ...) meet K:
                                   busy notleader epoch regionnotfound diskfull refuse lose delay hang stall
   /counts                         how often each method was called since /clear
+  /unmet                          how many calls the faults in force are still to hit
   /clear                          no faults, counts from 0
 `
 
@@ -73,6 +74,7 @@ func (c *cluster) admin() http.Handler {
 		defer c.faults.mu.Unlock()
 		_ = json.NewEncoder(w).Encode(c.faults.counts)
 	})
+	mux.HandleFunc("/unmet", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, c.faults.unmet()) })
 	mux.HandleFunc("/clear", func(w http.ResponseWriter, r *http.Request) { c.faults.clear() })
 	return mux
 }

@@ -74,6 +74,15 @@ func (f *faults) clear() {
 	f.rules, f.counts = nil, map[string]int64{}
 }
 
+func (f *faults) unmet() (calls int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, rule := range f.rules {
+		calls += rule.Count
+	}
+	return calls
+}
+
 // meet counts a call and returns the fault that it meets, if it meets one.
 func (f *faults) meet(method string, request any) (fault, bool) {
 	var region uint64

@@ -69,6 +69,11 @@ pub async fn watch_range(channel: &Channel, key: &str, end: &str, revision: i64)
         start_revision: revision,
         ..WatchCreateRequest::default()
     };
+    watch_as(channel, create).await
+}
+
+/// A watch as it is asked for.
+pub async fn watch_as(channel: &Channel, create: WatchCreateRequest) -> Streaming<WatchResponse> {
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::StreamExt::chain(tokio_stream::once(create), tokio_stream::pending());
     WatchClient::new(channel.clone()).watch(requests).await.unwrap().into_inner()
@@ -162,7 +167,11 @@ const TAKEOVER_DEADLINE: Duration = Duration::from_secs(90);
 
 /// Says how long after `since` something went on that a server's end had interrupted, and fails the test when that was far too late.
 pub fn went_on(what: &str, since: Duration) {
-    let took = SystemClock.now() - since;
+    report(what, SystemClock.now() - since);
+}
+
+/// As [`went_on`], of a time that is known.
+pub fn report(what: &str, took: Duration) {
     // Not by `println!`, of which nothing is shown when the test passes.
     let test = std::thread::current().name().unwrap_or_default().to_owned();
     writeln!(std::io::stdout().lock(), "fail-over: {what} after {took:.2?} ({test})").unwrap();

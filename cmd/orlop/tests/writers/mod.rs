@@ -7,7 +7,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use base::{Clock, SystemClock};
 use proto::etcdserverpb::WatchResponse;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
@@ -19,6 +21,8 @@ use crate::clients::{pause, put, watch_range};
 pub struct Written {
     pub acknowledged: Vec<(i64, String)>,
     pub unknown: Vec<String>,
+    /// Of the writes that were acknowledged, how long the slowest took.
+    pub longest: Duration,
 }
 
 /// Writes numbers to a key, one after the other, until it is told to stop. `excuse` says which errors may come.
@@ -33,8 +37,12 @@ pub async fn write_on(
     let mut number = 0;
     while !stop.load(Ordering::SeqCst) {
         let value = format!("{tag}{number}");
+        let begun = SystemClock.now();
         match put(&channel, key, &value).await {
-            Ok(revision) => written.acknowledged.push((revision, value)),
+            Ok(revision) => {
+                written.acknowledged.push((revision, value));
+                written.longest = written.longest.max(SystemClock.now() - begun);
+            }
             Err(error) if excuse(&error) => {
                 written.unknown.push(value);
                 pause().await;
@@ -85,7 +93,7 @@ pub async fn check(channel: &Channel, start: i64, written: Vec<(&'static str, Wr
     for (revision, key, value) in events.into_iter().filter(|(_, _, value)| !value.is_empty()) {
         assert_eq!(seen.insert((key, value), revision), None, "written twice");
     }
-    for (key, Written { acknowledged, unknown }) in written {
+    for (key, Written { acknowledged, unknown, .. }) in written {
         assert!(acknowledged.len() > 2, "{key} was written {} times", acknowledged.len());
         for (revision, value) in acknowledged {
             assert_eq!(seen.remove(&(key.to_owned(), value.clone())), Some(revision), "{key} = {value}");

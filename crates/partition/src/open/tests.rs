@@ -196,6 +196,19 @@ async fn a_look_that_is_held_up_while_nothing_can_be_read_is_no_silence() {
     assert!(*engine.is_locked.borrow());
 }
 
+/// Meanwhile its heartbeats keep everybody else from leading.
+#[tokio::test]
+async fn a_part_of_a_takeover_that_is_refused_slowly_is_given_up_by_the_time() {
+    let engine = Arc::new(Troubled::default());
+    let opening = Opening::new(engine.world(1), leased(), Presence::default());
+    let refused = || async {
+        engine.clock.advance(Duration::from_secs(10));
+        Err::<(), _>(ReadFailure::Unavailable("too late".to_owned()))
+    };
+    assert!(engine.within(Duration::from_secs(3600), opening.patiently(refused)).await.unwrap().is_err());
+    assert!((30..60).contains(&engine.clock.now().as_secs()), "after {:?}", engine.clock.now());
+}
+
 /// A snapshot whose scans each wait until so many are under way.
 struct Together(Box<dyn Snapshot>, Barrier);
 
