@@ -13,20 +13,25 @@ use crate::steps;
 pub(crate) const BUILD: [&str; 8] =
     ["build", "--profile", "dist", "--package", "orlop", "--package", "orlop-bench", "--locked"];
 
-/// Systems of the bench, and the rows that they learn from. What none of them does is compiled to be small instead of fast.
-const TRAINING: [(&str, &str); 3] = [
-    (
-        "orlop,orlop-100,floor",
-        "create/512b-1c,update/512b-1c,create/512b-300c,update/512b-300c,get/512b-300c,delete/512b-300c,update/2k-16c,get/2k-16c",
-    ),
-    (
-        "orlop",
-        "list,stream,count,probe,watch/10,watch/100,watch/updates-100,watch-start,expiry/updates,compaction,start",
-    ),
-    (
-        "tikv-1,tikv-3",
-        "create/512b-300c,update/512b-300c,get/512b-300c,delete/512b-300c,list/alone,watch/updates-100",
-    ),
+/// The runs of the bench that the programs learn from. What none of them does is compiled to be small instead of fast.
+const TRAINING: [&[&str]; 4] = [
+    &[
+        "--system=orlop,orlop-100,floor",
+        "--load=create/512b-1c,update/512b-1c,create/512b-300c,update/512b-300c,get/512b-300c,delete/512b-300c,update/2k-16c,get/2k-16c",
+    ],
+    &[
+        "--system=orlop",
+        "--load=list,stream,count,probe,watch/10,watch/100,watch/updates-100,watch-start,expiry/updates,compaction,start",
+    ],
+    &[
+        "--system=tikv-1,tikv-3",
+        "--load=create/512b-300c,update/512b-300c,get/512b-300c,delete/512b-300c,list/alone,watch/updates-100",
+    ],
+    &[
+        "--tls",
+        "--system=orlop,floor,tikv-3",
+        "--load=update/512b-300c,get/512b-300c,stream/alone,watch/updates-100",
+    ],
 ];
 
 /// Where the programs are that [`build`] makes: `orlop`, and `orlop-bench` with the floor, which has learned in the same way.
@@ -100,9 +105,9 @@ fn train(context: &Context, learning: &Path, counts: &Path) -> Result<(), String
     if counts.exists() {
         fs::remove_dir_all(counts).map_err(|error| format!("removing {}: {error}", counts.display()))?;
     }
-    for (systems, loads) in TRAINING {
+    for training in TRAINING {
         let mut bench = Command::new(learning.join("orlop-bench"));
-        bench.args(["run", "--quick", "--strict", "--rounds", "1", "--system", systems, "--load", loads]);
+        bench.args(["run", "--quick", "--strict", "--rounds", "1"]).args(training);
         bench
             .arg("--orlop")
             .arg(learning.join("orlop"))
