@@ -1,12 +1,15 @@
 //! Where a fleet ends: a calculation over what single operations cost its servers. `docs/scaling.md` is made of it.
 //!
-//! To measure anew: `cargo xtask bench --load fleet --system tikv-2,tikv-7`, put the medians into [`MEASURED`], and run this.
+//! To measure anew: run what the page's end says, and this.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a page that cannot be written fails the test")]
 
 use std::path::Path;
 
+use serde_json::Value;
+
 /// CPU time of a server for an operation, in microseconds.
+#[derive(Clone, Copy)]
 struct Costs {
     /// The leader, for a write of its own client to its own partition.
     own_write: f64,
@@ -26,18 +29,62 @@ struct Costs {
     ask: f64,
 }
 
-/// Medians of three rounds with 2 servers; `send_batch` is of the difference to 7.
-const MEASURED: Costs = Costs {
-    own_write: 91.0,
-    adopt: 23.0,
-    send_batch: 37.0,
-    follow: 8.0,
-    owned_write: 115.0,
-    forward: 51.0,
-    read: 20.0,
-    ask: 3.0,
-};
+/// A run of the bench, as it has written it down.
+struct Run(Value);
 
+impl Run {
+    fn kept() -> Run {
+        Run(serde_json::from_str(include_str!("../results/fleet.json")).unwrap())
+    }
+
+    /// Of a row on so many servers, over its rounds.
+    fn median(&self, row: &str, servers: u32, number: impl Fn(&Value) -> Option<f64>) -> f64 {
+        let all = self.0["measurements"].as_array().unwrap().iter();
+        let rounds = all.filter(|one| one["row"] == row && one["system"] == format!("tikv-{servers}"));
+        let mut numbers: Vec<f64> = rounds.map(|one| number(one).unwrap()).collect();
+        numbers.sort_by(f64::total_cmp);
+        numbers[(numbers.len() - 1) / 2]
+    }
+
+    /// What an operation has cost one of the servers; the first one leads.
+    fn cpu(&self, row: &str, servers: u32, server: u32) -> f64 {
+        self.median(row, servers, |one| match servers {
+            1 => one["server_cpu_us"].as_f64(),
+            _ => one["extra"][format!("CPU µs of server {server}")].as_f64(),
+        })
+    }
+
+    fn costs(&self) -> Costs {
+        let (leader, other) = (|row| self.cpu(row, 2, 1), |row| self.cpu(row, 2, 2));
+        Costs {
+            own_write: leader("fleet/at-leader"),
+            adopt: leader("fleet/at-owner"),
+            // With one client each write is a batch.
+            send_batch: (self.cpu("fleet/at-owner-1c", 7, 1) - leader("fleet/at-owner-1c")) / 5.0,
+            follow: other("fleet/at-leader"),
+            owned_write: other("fleet/at-owner"),
+            forward: other("fleet/forwarded") - other("fleet/at-leader"),
+            read: other("fleet/get"),
+            ask: leader("fleet/get"),
+        }
+    }
+
+    /// What a create has cost all servers together.
+    fn create(&self, servers: u32) -> f64 {
+        self.median(CREATES, servers, |one| one["server_cpu_us"].as_f64())
+    }
+
+    fn row(&self, servers: u32) -> String {
+        let rate = self.median(CREATES, servers, |one| Some(one["ops"].as_f64()? / one["seconds"].as_f64()?));
+        let others: Vec<_> =
+            (2..=servers).map(|other| format!("{:.0}", self.cpu(CREATES, servers, other))).collect();
+        let (all, leader) = (self.create(servers), self.cpu(CREATES, servers, 1));
+        format!("| {servers} | {rate:.0} | {all:.0} | {leader:.0} | {} |\n", others.join(", "))
+    }
+}
+
+/// The row whose clients are spread over all servers.
+const CREATES: &str = "create/512b-300c";
 /// Writes that share a batch: 300 clients on 12 partitions have no more in flight for each.
 const WRITES_PER_BATCH: f64 = 25.0;
 /// Cores of each server.
@@ -84,30 +131,34 @@ impl Costs {
 }
 
 fn page() -> String {
-    let Costs { own_write, adopt, send_batch, follow, owned_write, forward, read, ask } = MEASURED;
-    let rows: String = FLEETS.iter().map(|&servers| MEASURED.row(servers)).collect();
+    let run = Run::kept();
+    let costs @ Costs { own_write, adopt, send_batch, follow, owned_write, forward, read, ask } = run.costs();
+    let rows: String = FLEETS.iter().map(|&servers| costs.row(servers)).collect();
+    let together: String = (1..=4).map(|servers| run.row(servers)).collect();
+    let times = run.create(4) / run.create(1);
     format!(
         "\
 # Scaling
 
-Where a fleet on TiKV ends, by a calculation over measured costs. [A test](../benches/tests/scaling.rs) makes this page of it.
+Where a fleet on TiKV ends, by a calculation over measured costs. [A test](../benches/tests/scaling.rs) makes this page of
+[a run of the bench](../benches/results/fleet.json).
 **No fleet of more than 12 servers has run, none on more than one machine, and none was measured [on a real TiKV](tikv.md).**
 
 ## What an operation costs
 
 CPU µs of each server: creates and reads of 512 B, 300 clients, 12 partitions, on the TiKV server of the tests. The
-machine has 2 cores; `--release`, medians of three rounds with 2 servers:
+machine has 2 cores; built by `cargo xtask dist`, medians of three rounds with 2 servers:
 
 | who | for | µs |
 |---|---|---|
-| the leader | a write of its own client to its own partition | {own_write} |
-| the leader | a write that another server has carried out: its revision, its lease, its events | {adopt} |
-| the leader, or who passes it on | a batch sent to one follower, of the difference between 2 and 7 servers at one client | {send_batch} |
-| every other server | an event that it follows | {follow} |
-| an owner beside the leader | a write of its own client, with following | {owned_write} |
-| a server whose client writes to another one's partition | passing that on, beside following | {forward} |
-| a server that does not lead | a read of the newest | {read} |
-| the leader | being asked for that | {ask} |
+| the leader | a write of its own client to its own partition | {own_write:.0} |
+| the leader | a write that another server has carried out: its revision, its lease, its events | {adopt:.0} |
+| the leader, or who passes it on | a batch sent to one follower, of the difference between 2 and 7 servers at one client | {send_batch:.0} |
+| every other server | an event that it follows | {follow:.0} |
+| an owner beside the leader | a write of its own client, with following | {owned_write:.0} |
+| a server whose client writes to another one's partition | passing that on, beside following | {forward:.0} |
+| a server that does not lead | a read of the newest | {read:.0} |
+| the leader | being asked for that | {ask:.0} |
 
 With one client, and so batches of one write, everything costs ten to twenty times as much.
 
@@ -118,13 +169,9 @@ those of the TiKV server, which takes half of them, and of the clients: so more 
 
 | servers | creates a second | CPU µs for each: all servers | the leader | each other one |
 |---|---|---|---|---|
-| 1 | 6,463 | 93 | 93 | |
-| 2 | 5,961 | 132 | 83 | 49 |
-| 3 | 5,257 | 167 | 81 | 41 |
-| 4 | 4,622 | 216 | 83 | 39 to 48 |
-
+{together}
 **The CPU time for a write grows with the number of servers**, because each of them follows every event, and passes on most of
-what its clients write: 2.3 times with four servers what one takes. The leader pays more here than the calculation below has it.
+what its clients write: {times:.1} times with four servers what one takes. The leader pays more here than the calculation below has it.
 It was 3.4 times, until calls that go to another server shared messages ([ADR 0022](adr/0022-calls-go-to-others-together.md)).
 
 ## Where it ends
@@ -158,12 +205,14 @@ and leases alone; reads that are answered by owners instead of the leader.
 one of them, each server carries out a third of the writes, and commits no more often than it writes. The leader is asked once
 for each batch of another owner, and a partition has one batch on its way. However many partitions a server has, their questions
 go to the leader at most twice in a millisecond (`a_thousand_partitions_ask_twice_in_a_millisecond_and_none_waits_longer`;
-`orlop_owner_revision_asks_total` counts them).
+`orlop_owner_revision_asks_total` counts them). Questions for the revision of reads are not paced: a server has two under way
+at most, each for all reads that were waiting.
 
 ## Repeat it
 
 ```sh
-cargo xtask bench --load fleet --system tikv-2,tikv-7 --rounds 3
+cargo xtask bench --trained --seconds 2 --load fleet,create/512b-300c --system tikv-1,tikv-2,tikv-3,tikv-4,tikv-7
+cp target/bench/result.json benches/results/fleet.json
 ```
 "
     )
@@ -181,7 +230,8 @@ fn the_page_is_the_one_that_the_calculation_makes() {
 
 #[test]
 fn the_leader_is_the_ceiling_and_more_servers_raise_it() {
-    let costs = FLEETS.map(|servers| MEASURED.leader(f64::from(servers)));
+    let measured = Run::kept().costs();
+    let costs = FLEETS.map(|servers| measured.leader(f64::from(servers)));
     assert!(costs.is_sorted_by(|fewer, more| fewer > more), "{costs:?}");
-    assert!(FLEETS[1..].iter().all(|&count| MEASURED.leader(count.into()) > MEASURED.other(count.into())));
+    assert!(FLEETS[1..].iter().all(|&count| measured.leader(count.into()) > measured.other(count.into())));
 }
