@@ -9,7 +9,7 @@ keyPrefix: ""
 
 # Where the keys of a new store are split into partitions, which the servers share: keys separated by commas, or `kubernetes` for
 # events, leases, nodes, pods and the rest. Empty: one partition, with no gaps between revisions, until it is split. A store that
-# exists keeps its partitions.
+# exists keeps its partitions, also the one of an import or a restore. `orlop export` takes several only while no server runs.
 initialPartitionSplits: kubernetes
 
 # What things are called: by the release and the chart, when both are empty.
