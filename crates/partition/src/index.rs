@@ -107,7 +107,7 @@ impl Index {
         // Of those between them no key is looked at: each would have to be fetched from memory.
         (first..=last).zip(self.blocks_from(range.start())).map(move |(at, block)| {
             let is_whole = first < at && at < last;
-            (block, if is_whole { block.count(revision) } else { block.keys_in(range, revision).count() })
+            (block, if is_whole { block.count(revision) } else { block.count_in(range, revision) })
         })
     }
 

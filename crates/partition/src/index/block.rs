@@ -1,3 +1,5 @@
+use std::ops::Range;
+
 use model::{Change, KeyRange, RangeEnd, Revision};
 
 use super::entries::Entries;
@@ -58,8 +60,8 @@ impl Block {
         self.entries.get(key)
     }
 
-    /// The entries of `range`, in order. Only keys near its ends are looked at.
-    fn entries_in(&self, range: &KeyRange) -> impl Iterator<Item = &Entry> {
+    /// Where the entries of `range` stand in their order. Only keys near its ends are looked at.
+    fn places_of(&self, range: &KeyRange) -> Range<usize> {
         let start = self.heads.find(range.start(), &self.entries);
         let (Ok(from) | Err(from)) = start;
         let (Ok(to) | Err(to)) = match range.end() {
@@ -67,7 +69,7 @@ impl Block {
             RangeEnd::Before(end) => self.heads.find(end, &self.entries),
             RangeEnd::Unbounded => Err(self.entries.len()),
         };
-        self.entries.ascending(from).take(to.saturating_sub(from))
+        from..to
     }
 
     /// Whether [`Block::count`] need not look at each key.
@@ -83,9 +85,19 @@ impl Block {
         self.entries.unordered().iter().filter(|entry| entry.at(revision).is_some()).count()
     }
 
+    /// As [`Block::count`], of the keys of `range`.
+    pub(super) fn count_in(&self, range: &KeyRange, revision: Revision) -> usize {
+        match self.places_of(range).len() == self.len() {
+            true => self.count(revision),
+            false => self.keys_in(range, revision).count(),
+        }
+    }
+
     /// The keys of `range` in the block that exist as of `revision`.
     pub(super) fn keys_in(&self, range: &KeyRange, revision: Revision) -> impl Iterator<Item = &[u8]> {
-        self.entries_in(range).filter(move |entry| entry.at(revision).is_some()).map(|entry| &*entry.key)
+        let places = self.places_of(range);
+        let inside = self.entries.ascending(places.start).take(places.len());
+        inside.filter(move |entry| entry.at(revision).is_some()).map(|entry| &*entry.key)
     }
 
     /// Puts a change `into` the entry of its key, which says what it replaced there: `None` where that has stayed as it was.
