@@ -70,6 +70,8 @@ pub(crate) struct Client {
     bytes: AtomicUsize,
     /// Calls that were refused.
     refused: AtomicUsize,
+    /// Messages that were taken since one last found room.
+    spared: AtomicUsize,
     /// Answers that were thrown away.
     lost: AtomicUsize,
     turns: Turns,
@@ -138,6 +140,7 @@ impl Clients {
                 probes: AtomicUsize::new(0),
                 bytes: AtomicUsize::new(0),
                 refused: AtomicUsize::new(0),
+                spared: AtomicUsize::new(0),
                 lost: AtomicUsize::new(0),
                 turns: Turns::default(),
                 discards: Arc::new(Semaphore::new(DISCARDS_MAX)),

@@ -17,8 +17,10 @@ pub(super) const PROBES_MAX: usize = 1024;
 pub(crate) const ROOM_TIME_MAX: Duration = Duration::from_secs(5);
 /// The pause after a client had no room for an answer, or for an event.
 pub(crate) const ROOM_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// A message on a stream that is never refused: a keep-alive, a question for progress, the beginning or end of a watch.
+/// A message on a stream that is taken without room: a keep-alive, a question for progress, the beginning or end of a watch.
 const SPARED_BYTES_MAX: usize = 1 << 10;
+/// And so many of a client in a row: what a kube-apiserver asks in a minute when lists wait for a hundred of its watches.
+pub(super) const SPARED_MAX: usize = 1 << 16;
 /// What a header takes in memory beside its name and its value, about.
 const HEADER_BYTES: usize = 100;
 
@@ -172,6 +174,15 @@ impl Client {
         if are_probes { &self.probes } else { &self.calls }
     }
 
+    /// Whether a small message on a stream is taken: also without room, but not for ever, as each may have an answer that piles up.
+    fn spares(&self, bytes: usize) -> bool {
+        if self.has_room(bytes) {
+            self.spared.store(0, Ordering::Relaxed);
+            return true;
+        }
+        self.spared.fetch_add(1, Ordering::Relaxed) < SPARED_MAX
+    }
+
     /// Whether so many bytes more are within the limit.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.bytes.load(Ordering::Relaxed).saturating_add(bytes) <= self.limits.bytes_per_client_max
@@ -190,8 +201,12 @@ impl Call {
     pub(crate) fn receive(&self, bytes: usize, of_stream: bool) -> Result<(), Status> {
         let before = self.request_bytes.swap(0, Ordering::Relaxed);
         self.caller.client().bytes.fetch_sub(before, Ordering::Relaxed);
-        let is_spared = of_stream && bytes <= SPARED_BYTES_MAX;
-        if !is_spared && !self.caller.client().has_room(bytes) {
+        let client = self.caller.client();
+        let is_taken = match of_stream && bytes <= SPARED_BYTES_MAX {
+            true => client.spares(bytes),
+            false => client.has_room(bytes),
+        };
+        if !is_taken {
             return Err(self.caller.refuse());
         }
         self.caller.client().bytes.fetch_add(bytes, Ordering::Relaxed);

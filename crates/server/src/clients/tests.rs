@@ -170,3 +170,19 @@ fn an_answer_stalls_when_nothing_of_it_is_taken_for_too_long() {
     answer.taken(|| second * 5);
     assert!(!stalls.are_there(STALL_TIME_MAX * 100), "it has all of it");
 }
+
+#[test]
+fn small_messages_on_streams_are_taken_without_room_for_a_while() {
+    let clients = Clients::new(ClientLimits::default());
+    let caller = Caller::new(clients.connect("192.0.2.1".parse().unwrap()).unwrap(), None);
+    let stream = caller.begin_call(0).unwrap();
+    for _ in 0..2 {
+        let list = caller.begin_call(0).unwrap();
+        list.answer(ClientLimits::default().bytes_per_client_max);
+        assert!(stream.receive(10_000, true).is_err() && stream.receive(10, false).is_err());
+        assert!((0..call::SPARED_MAX).all(|_| stream.receive(10, true).is_ok()));
+        assert!(stream.receive(10, true).is_err());
+        drop(list);
+        stream.receive(10, true).unwrap();
+    }
+}
