@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no servers any more"
           description: "The store is down: look why its pods are not scheduled. This ends by itself six hours after the last
-            one went, also if none has come back."
+            one went, also if none has come back. Silence it for a job that was removed or renamed on purpose."
       - alert: OrlopNoLeader
         expr: etcd_server_has_leader{job=~".*orlop.*"} == 0
         for: 30s
@@ -94,10 +94,11 @@ groups:
           summary: "The engine of {{ $labels.instance }} does not take {{ $value | humanizePercentage }} of the batches"
           description: "Writes wait or fail. Embedded: look at the disk. TiKV: look at PD and the stores."
       - alert: OrlopDataDamaged
-        # TiKV reads a damaged record without complaint: its checksum is compared afterwards.
+        # TiKV reads a damaged record without complaint: its checksum is compared afterwards. With the alarm every write has this code.
         expr: |
           sum by (job, instance) (increase(orlop_engine_reads_failed_total{job=~".*orlop.*", reason="corrupt"}[10m])) > 0
-            or sum by (job, instance) (increase(grpc_server_handled_total{job=~".*orlop.*", grpc_code="DataLoss"}[10m])) > 0
+            or (sum by (job, instance) (increase(grpc_server_handled_total{job=~".*orlop.*", grpc_code="DataLoss"}[10m])) > 0
+              unless on (job) max_over_time(orlop_alarms{job=~".*orlop.*", alarm="CORRUPT"}[10m]) > 0)
         labels:
           severity: critical
         annotations:
@@ -247,6 +248,7 @@ groups:
       - alert: OrlopNotReclaimed
         expr: |
           orlop_reclaimed_revision{job=~".*orlop.*"} < etcd_debugging_mvcc_compact_revision{job=~".*orlop.*"} offset 1h
+            and orlop_reclaimed_revision{job=~".*orlop.*"} < etcd_debugging_mvcc_compact_revision{job=~".*orlop.*"}
             and etcd_server_is_leader{job=~".*orlop.*"} == 1
         for: 10m
         labels:
@@ -256,7 +258,8 @@ groups:
           description: "The store grows though it is compacted. The log says why (reclaiming is held up): a damaged slot of the
             log stops it for good, and `orlop check --endpoints` names that."
       - alert: OrlopSafePointStuck
-        expr: increase(orlop_engine_reclaims_failed_total{job=~".*orlop.*"}[30m]) > 3
+        expr: increase(orlop_engine_reclaims_failed_total{job=~".*orlop.*"}[10m]) > 3
+        for: 20m
         labels:
           severity: warning
         annotations:

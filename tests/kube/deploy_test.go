@@ -62,6 +62,7 @@ spec:
                         properties:
                           sourceLabels: {type: array, items: {type: string}}
                           separator: {type: string}
+                          replacement: {type: string}
                           targetLabel: {type: string}
 `
 

@@ -237,6 +237,15 @@ func TestCompactionsThatAreNotCarriedOutAreAnAlertOfTheLeader(t *testing.T) {
 	}
 }
 
+func TestWritesThatTheAlarmRefusesAreNoDamage(t *testing.T) {
+	var has scraped
+	has.gauge("grpc_server_handled_total", 11, func(minute int) float64 { return float64(minute) }, "grpc_code", "DataLoss")
+	has.gauge("orlop_alarms", 11, func(int) float64 { return 1 }, "alarm", "CORRUPT")
+	if has.fires(t, alert(t, "OrlopDataDamaged"), begin.Add(10*time.Minute)) {
+		t.Error("OrlopDataDamaged fires")
+	}
+}
+
 // Each of these is all that shows of the trouble.
 func TestWhatOneSeriesAloneTellsIsAnAlert(t *testing.T) {
 	const at = 30
@@ -260,7 +269,7 @@ func TestWhatOneSeriesAloneTellsIsAnAlert(t *testing.T) {
 			func(minute int) float64 { return float64(minute / at * 100) }, false},
 		{"damage on TiKV", "OrlopDataDamaged", "grpc_server_handled_total", []string{"grpc_code", "DataLoss"}, at + 1, every(5), true},
 		{"calls that work", "OrlopDataDamaged", "grpc_server_handled_total", []string{"grpc_code", "OK"}, at + 1, every(5), false},
-		{"no collection works", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(5), true},
+		{"no collection works", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(1), true},
 		{"one has failed", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(20), false},
 		{"the alarm", "OrlopCorruptAlarm", "orlop_alarms", []string{"alarm", "CORRUPT"}, at + 1, steady(1), true},
 		{"no alarm", "OrlopCorruptAlarm", "orlop_alarms", []string{"alarm", "CORRUPT"}, at + 1, steady(0), false},

@@ -104,7 +104,8 @@ func TestFilesOfFlagsAreMounted(t *testing.T) {
 		used := map[string]bool{}
 		for _, arg := range args {
 			flag, path, _ := strings.Cut(arg, "=")
-			if !strings.HasPrefix(path, "/") {
+			// Keys look like paths.
+			if !strings.HasPrefix(path, "/") || flag == "--initial-partition-splits" {
 				continue
 			}
 			at := slices.IndexFunc(container.VolumeMounts, func(mount corev1.VolumeMount) bool {

@@ -16,8 +16,8 @@ use crate::listen::{Listening, open_to_clients};
 /// The pause between two tries to reach PD, each of which takes some seconds when nothing answers.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A leader that lasts no longer than the usual pause has to do it too, or nobody does where they change often.
-const FIRST_COLLECTION_AFTER_MAX: Duration = Duration::from_secs(60);
+/// The pause before a leader's first collection, or nobody does one where they change often; and after one that has failed.
+const COLLECTION_OVERDUE_MAX: Duration = Duration::from_secs(60);
 
 /// A machine whose time is off by less than this is as good as any.
 const OFF_BY: Duration = Duration::from_secs(10);
@@ -107,18 +107,20 @@ async fn compare_clocks(engine: &TikvEngine) {
     }
 }
 
-/// A time without it costs the cluster space, and nothing else: so it is tried again at the next one.
+/// A time without it costs the cluster space, and nothing else: so it is tried again later.
 async fn forget_old_versions(
     engine: Arc<dyn Engine>,
     interval: Duration,
     clock: Arc<dyn Clock>,
     shutdown: Shutdown,
 ) -> Result<(), Infallible> {
-    let mut pause = interval.min(FIRST_COLLECTION_AFTER_MAX);
+    let soon = interval.min(COLLECTION_OVERDUE_MAX);
+    let mut pause = soon;
     while shutdown.or(clock.sleep_until(clock.now() + pause)).await.is_ok() {
         pause = interval;
         if let Ok(Err(error)) = shutdown.or(engine.reclaim()).await {
             warn!(%error, "old versions were not given up");
+            pause = soon;
         }
     }
     Ok(())
