@@ -79,12 +79,17 @@ func TestADiskFullOfHistoryIsEmptiedByWhatKubernetesDoes(t *testing.T) {
 	disk := harness.Mount(t, 0, fmt.Sprintf("size=%d", diskBytes))
 	s := start(t, harness.DataDir(filepath.Join(disk, "data")))
 	value := strings.Repeat("x", diskWriteSize)
-	var refused error
-	for written := 0; refused == nil && written < 2*diskBytes/diskWriteSize; written++ {
-		refused = s.put("key", value)
+	if err := s.put("key", value); err != nil {
+		t.Fatal(err)
 	}
-	requireStatus(t, rpctypes.ErrGRPCNoSpace, refused)
-	requireStatus(t, rpctypes.ErrGRPCNoSpace, s.put("small", "1"))
+	// Until not even the smallest fits into what a larger one has left.
+	for _, bytes := range []int{diskWriteSize, 32 << 10, 1 << 10, 1} {
+		var refused error
+		for written := 0; refused == nil && written < 1000; written++ {
+			refused = s.put("k", value[:bytes])
+		}
+		requireStatus(t, rpctypes.ErrGRPCNoSpace, refused)
+	}
 	marked, err := s.kv.Put(s.context(), &pb.PutRequest{Key: []byte("compact_rev_key"), Value: []byte("12345")})
 	if err != nil {
 		t.Fatalf("the compactor's write on a full disk: %v", err)
