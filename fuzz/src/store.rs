@@ -93,7 +93,7 @@ impl Life {
                 let expected = self.model.compact(revision.get());
                 assert_eq!(answered.map_err(system_refusal), expected);
                 if expected.is_ok() {
-                    self.store.keys.reclaimed(revision).await;
+                    self.store.keys.reclaimed(revision).await.expect("nothing is damaged");
                 }
             }
             Step::Grant(lease) => {

@@ -81,7 +81,7 @@ pub use replica::{Applied, Replica, Through, event_of};
 pub use role::{Authority, Confirmed};
 pub use sequencer::Detached;
 pub use splitting::SplitFailure;
-pub use state::{Follower, PartitionLoad};
+pub use state::{Follower, INDEX_CHECK, PartitionLoad};
 pub use stored::StoredState;
 pub use system::{System, SystemFollower};
 pub use user_keys::{CarriedOut, UserKeys, Waiting};

@@ -114,7 +114,11 @@ impl Reclaimer {
     /// Carries a compaction out as far as readers allow. Whether they hold some of it up.
     async fn reclaim(&mut self, compacted: Revision) -> Result<bool, Failure> {
         loop {
-            match self.step(compacted).await {
+            let stepped = self.step(compacted).await;
+            // Another partition may get on meanwhile: then it is told again with the next try.
+            let damage = stepped.as_ref().err().filter(|failure| matches!(failure, ReadFailure::Corrupt(_)));
+            self.shared.reclaim_damage.send_replace(damage.cloned());
+            match stepped {
                 Ok(Stepped::More) => {}
                 Ok(Stepped::Done) => return Ok(false),
                 Ok(Stepped::HeldUp) => return Ok(true),

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::Clock;
+use base::{Clock, Failure, Supervisor};
 use bytes::Bytes;
 use engine::{Engine, Snapshot};
 use layout::KeySpace;
 use layout::log::{Incarnation, PartitionId};
 use layout::map::PartitionMap;
-use model::{Change, ChangeKind, Event, EventBatch, Key, KeyRange, LeaseId, RangeEnd, Revision};
+use model::{Change, ChangeKind, Event, EventBatch, Key, KeyMeta, KeyRange, LeaseId, RangeEnd, Revision};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 use tracing::Span;
@@ -34,6 +34,9 @@ use rests::Rests;
 /// stream that broke is made anew well within it.
 const BEHIND_TIME_MAX: Duration = Duration::from_secs(5);
 
+/// The task of the [`Failure`] of a process whose index is found not to be what the logs make it.
+pub const INDEX_CHECK: &str = "index check";
+
 /// Who hears of every batch of a partition, in order, right after it has become visible.
 pub trait Follower: Send + Sync + 'static {
     /// The batch is durable and visible, and nothing at or below its revision can appear any more. Must not wait.
@@ -51,6 +54,7 @@ pub(crate) struct Shared {
     known: RwLock<Known>,
     /// This life of this process, as whom it takes partitions over.
     owner: Incarnation,
+    supervisor: Supervisor,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) space: KeySpace,
     pub(crate) batch: BatchLimits,
@@ -61,6 +65,8 @@ pub(crate) struct Shared {
     pub(crate) step_ends: StepEnds,
     /// A permit for each partition that is being reclaimed.
     pub(crate) reclaiming: Arc<Semaphore>,
+    /// The damage that reclaiming has met last, unless it has got on since.
+    pub(crate) reclaim_damage: watch::Sender<Option<ReadFailure>>,
     /// Locked for the evaluation of one transaction, for the publication of one batch, or for one page of a read.
     pub(crate) state: RwLock<State>,
     /// The highest published revision; moves under the lock of `state`.
@@ -159,6 +165,7 @@ impl Compacted {
 pub(crate) struct Parts {
     pub(crate) map: PartitionMap,
     pub(crate) owner: Incarnation,
+    pub(crate) supervisor: Supervisor,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) space: KeySpace,
     pub(crate) values: Values,
@@ -170,12 +177,14 @@ pub(crate) struct Parts {
 
 impl Shared {
     pub(crate) fn new(parts: Parts) -> Shared {
-        let Parts { map, owner, engine, space, values, state, published, compacted, batch } = parts;
+        let Parts { map, owner, supervisor, engine, space, values, state, published, compacted, batch } =
+            parts;
         let others = std::iter::repeat_with(AtomicI64::default).take(map.count()).collect();
         let loads = std::iter::repeat_with(Counted::default).take(map.count()).collect();
         Shared {
             known: RwLock::new(Known { map, others, loads }),
             owner,
+            supervisor,
             engine,
             space,
             batch,
@@ -185,6 +194,7 @@ impl Shared {
             rests: Rests::default(),
             step_ends: StepEnds::default(),
             reclaiming: Arc::new(Semaphore::new(RECLAIMING_AT_ONCE_MAX)),
+            reclaim_damage: watch::Sender::new(None),
             state: RwLock::new(state),
             published: watch::Sender::new(published),
             newest: AtomicI64::new(published.get()),
@@ -294,13 +304,18 @@ impl Shared {
     /// Returns the keys that hang on another lease afterwards.
     ///
     /// Who owns a partition knows its changes before they are published.
+    ///
+    /// Each change names the version that it has replaced. Where the index has another one, one of the two processes has missed
+    /// something, and nobody knows what else: this one stops. Loaded anew it is right, whichever it was.
     pub(crate) fn take_in<'a>(&self, changes: impl Iterator<Item = &'a Change>) -> Vec<Move> {
-        let mut moves = Vec::new();
+        let (mut moves, mut difference) = (Vec::new(), None);
         let mut state = self.state.write();
-        let Known { map, others, .. } = &*self.known.read();
+        let known = self.known.read();
+        let Known { map, others, .. } = &*known;
         for change in changes {
             let key = &change.key;
             let Some(replaced) = state.index.take_in(change) else { continue };
+            difference = difference.or_else(|| difference_of(change, replaced.version));
             let before = replaced.version.map_or(LeaseId::NONE, |meta| meta.lease);
             let after = match change.kind {
                 ChangeKind::Put(meta) => meta.lease,
@@ -314,6 +329,10 @@ impl Shared {
                 let key = Key::new(bytes::Bytes::copy_from_slice(key.as_slice()));
                 moves.extend(key.map(|key| (key, before, after)));
             }
+        }
+        drop((known, state));
+        if let Some(reason) = difference {
+            self.supervisor.fail(Failure { task: INDEX_CHECK, reason });
         }
         moves
     }
@@ -418,6 +437,18 @@ impl Shared {
     pub(crate) fn told(&self) -> watch::Receiver<Revision> {
         self.told.subscribe()
     }
+}
+
+/// What is wrong, if `change` has not replaced the version that the index has.
+fn difference_of(change: &Change, in_index: Option<KeyMeta>) -> Option<String> {
+    let Change { key, revision, previous, .. } = change;
+    let here = in_index.map_or(Revision::NONE, |meta| meta.mod_revision);
+    (here != *previous).then(|| {
+        format!(
+            "revision {revision} has replaced revision {previous} of the key {key}, and this server had {here} (0 is none): it has to \
+             load the store anew. Please report this, and run `orlop check`"
+        )
+    })
 }
 
 /// Encoded `KeyValue`s at hand, by the keys of their objects.

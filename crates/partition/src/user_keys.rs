@@ -312,13 +312,19 @@ impl UserKeys {
         self.shared.look_up_previous(events).await
     }
 
-    /// Waits until what a compaction at `revision` has freed is gone.
-    pub async fn reclaimed(&self, revision: Revision) {
+    /// Waits until what a compaction at `revision` has freed is gone. [`ReadFailure::Corrupt`] when damage is in the way of that.
+    pub async fn reclaimed(&self, revision: Revision) -> Result<(), ReadFailure> {
+        let mut damage = self.shared.reclaim_damage.subscribe();
         for room in self.rooms.all() {
             let mut reclaimed = room.reclaimed.subscribe();
-            // The sender lives as long as this does.
-            let _ = reclaimed.wait_for(|done| done.is_some_and(|done| done >= revision)).await;
+            // The senders live as long as this does.
+            tokio::select! {
+                biased;
+                _ = reclaimed.wait_for(|done| done.is_some_and(|done| done >= revision)) => {}
+                Ok(damage) = damage.wait_for(Option::is_some) => return damage.clone().map_or(Ok(()), Err),
+            }
         }
+        Ok(())
     }
 
     /// The newest compaction that this process has carried out in all partitions, but for what readers hold. Only a leader does.

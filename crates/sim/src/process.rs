@@ -200,6 +200,7 @@ impl Host {
         drop(store);
         shutdown.begun().await;
         if let Some(failure) = supervisor.failure() {
+            world.check(failure.task != partition::INDEX_CHECK, || failure.to_string());
             return failure.to_string();
         }
         // Who was asked to stop sends nobody here any more and finishes what it was given, as long as it may.

@@ -232,11 +232,10 @@ impl Stage {
         let newest = Revision::new(self.oracle.known().history.revision());
         let done = self.host.call(move |process| async move {
             let done = process.store.system.compact(newest).await;
-            process.store.keys.reclaimed(newest).await;
-            done
+            (done, process.store.keys.reclaimed(newest).await)
         });
         match done.await {
-            Ok(Ok(())) => Ok(()),
+            Ok((Ok(()), Ok(()))) => Ok(()),
             other => Err(format!("compacting at the newest revision is answered {other:?}")),
         }
     }

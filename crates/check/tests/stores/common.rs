@@ -89,7 +89,7 @@ impl Machine {
     /// Compacts, and waits until what that frees is gone.
     pub async fn compact(&self, revision: Revision) {
         self.store.system.compact(revision).await.unwrap();
-        self.store.keys.reclaimed(revision).await;
+        self.store.keys.reclaimed(revision).await.unwrap();
     }
 
     pub async fn records(&self) -> Records {

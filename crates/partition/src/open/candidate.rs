@@ -80,6 +80,7 @@ impl Opening {
         let shared = Arc::new(Shared::new(Parts {
             map,
             owner: self.owner,
+            supervisor: self.world.supervisor.clone(),
             engine: engine.clone(),
             space: space.clone(),
             values: Values::new(engine, space, cache_bytes_max),

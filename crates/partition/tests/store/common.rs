@@ -153,7 +153,7 @@ impl Machine {
     pub async fn compact(&self, revision: i64) {
         let revision = Revision::new(revision);
         self.store.system.compact(revision).await.unwrap();
-        self.store.keys.reclaimed(revision).await;
+        self.store.keys.reclaimed(revision).await.unwrap();
     }
 
     pub fn revision(&self) -> i64 {

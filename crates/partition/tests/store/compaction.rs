@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::fault::CommitFault;
+use engine::{Batch, Engine};
 use futures_util::FutureExt;
 use layout::log::Slot;
 use layout::map::PartitionMap;
@@ -12,7 +13,7 @@ use model::{DeleteOp, KeyRange, LeaseId, Op, RangeOp, ReadRevision, Revision, Tx
 use partition::{OpOutcome, ReadFailure, Settings};
 use proptest::prelude::*;
 
-use crate::common::{Machine, USER, forgetful, key, put_op, settle};
+use crate::common::{Machine, USER, forgetful, key, put_op, settle, space};
 use crate::model::{History, Write, decode};
 use crate::settling::Noting;
 
@@ -117,7 +118,7 @@ proptest! {
             stopped.engine.heal();
             let machine = stopped.start().await.unwrap();
             history.check(&machine.store.keys, &KeyRange::all()).await;
-            machine.store.keys.reclaimed(Revision::new(compacted)).await;
+            machine.store.keys.reclaimed(Revision::new(compacted)).await.unwrap();
             machine.engine.apply_late().await;
             history.check(&machine.store.keys, &KeyRange::all()).await;
             assert_eq!(machine.objects().await, needed(&history, compacted));
@@ -309,4 +310,18 @@ async fn a_transaction_that_reads_an_older_revision_is_answered_although_it_is_c
     assert_eq!(revision.get(), 6);
     let read: Vec<_> = outcome.versions.iter().map(decode).collect();
     assert_eq!(read, history.in_range(&KeyRange::all(), 3));
+}
+
+#[tokio::test]
+async fn who_waits_for_space_is_told_of_a_damaged_slot_that_is_in_the_way() {
+    let machine = Machine::start(forgetful()).await;
+    for _ in 0..5 {
+        machine.put("k", "x").await;
+    }
+    let mut batch = Batch::new();
+    batch.put(space().log_key(USER, Slot(4)), "garbage");
+    machine.engine.commit(batch).await.unwrap();
+    machine.store.system.compact(Revision::new(6)).await.unwrap();
+    let told = machine.store.keys.reclaimed(Revision::new(6)).await;
+    assert!(matches!(told, Err(ReadFailure::Corrupt(_))), "{told:?}");
 }

@@ -114,7 +114,7 @@ async fn leases_end_and_compaction_gives_back_what_was_imported() {
     machine.store.system.finish_revoke(lease).await.unwrap();
     machine.put("a", "third").await;
     machine.compact(12).await;
-    machine.store.keys.reclaimed(Revision::new(12)).await;
+    machine.store.keys.reclaimed(Revision::new(12)).await.unwrap();
     settle().await;
     assert_eq!(machine.objects().await, [("a".to_owned(), 10, false), ("a".to_owned(), 12, false)]);
     let machine = machine.restart().await;

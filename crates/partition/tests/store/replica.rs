@@ -10,8 +10,8 @@ use layout::log::Epoch;
 use model::{EventBatch, KeyRange, LeaseId, ReadRevision, Revision};
 use parking_lot::Mutex;
 use partition::{
-    Applied, Authority, Before, Confirmed, Follower, FromOwner, Grant, NotConfirmed, ReadFailure, Replica,
-    Settings, SystemFailure, Tenure, Through, ToOwner, TxnFailure, UserKeys,
+    Applied, Authority, Before, Confirmed, Follower, FromOwner, Grant, INDEX_CHECK, NotConfirmed,
+    ReadFailure, Replica, Settings, SystemFailure, Tenure, Through, ToOwner, TxnFailure, UserKeys,
 };
 use proptest::prelude::*;
 use tokio::sync::mpsc;
@@ -115,6 +115,7 @@ async fn run(settings: Settings, steps: Vec<Step>) {
     ask(&follower, &owner);
     let mut wire = Wire::from(&owner);
     for step in steps {
+        assert_eq!(follower.supervisor.failure(), None);
         let replica = follower.store.replica();
         match step {
             Step::Writes(transactions) => write(&owner, &mut history, &transactions).await,
@@ -409,4 +410,31 @@ async fn who_has_not_read_what_it_has_missed_does_not_keep_up() {
     assert!(!follower.store.keeps_up(Duration::from_secs(60)).await);
     follower.store.replica().catch_up(Through::Published(missed)).await.unwrap();
     assert!(follower.store.keeps_up(Duration::ZERO).await);
+}
+
+#[tokio::test]
+async fn who_has_missed_a_change_stops_when_the_key_changes_again() {
+    for (first, missed) in [(None, Some("1")), (Some("1"), Some("2")), (Some("1"), None)] {
+        let owner = Machine::start(retentive()).await;
+        if let Some(value) = first {
+            owner.put("k", value).await;
+        }
+        let (follower, _candidate) = owner.follower(2).await;
+        let (wire, replica) = (Wire::from(&owner), follower.store.replica());
+        match missed {
+            Some(value) => owner.put("k", value).await,
+            None => owner.delete("k").await,
+        };
+        let batch = wire.next().unwrap();
+        replica
+            .apply(Arc::new(EventBatch { after: batch.after, revision: batch.revision, events: Vec::new() }))
+            .await;
+        owner.put("other", "x").await;
+        replica.apply(wire.next().unwrap()).await;
+        assert_eq!(follower.supervisor.failure(), None);
+        owner.put("k", "3").await;
+        replica.apply(wire.next().unwrap()).await;
+        let failure = follower.supervisor.failure().unwrap();
+        assert!(failure.task == INDEX_CHECK && failure.reason.contains("of the key k, "), "{failure}");
+    }
 }

@@ -290,6 +290,6 @@ async fn a_deletion_is_given_back_after_what_it_hides_in_the_log_that_the_partit
         reclaiming.release();
     });
     compacted.unwrap();
-    machine.store.keys.reclaimed(Revision::new(6)).await;
+    machine.store.keys.reclaimed(Revision::new(6)).await.unwrap();
     assert!(machine.objects().await.iter().all(|(name, ..)| name != "z"), "all of it goes");
 }

@@ -68,7 +68,7 @@ impl KvService {
         backend.metrics.compacted(backend.clock.as_ref());
         if physical {
             let reclaimed = backend.store.keys.reclaimed(revision);
-            backend.stopping.or(reclaimed).await.map_err(|_| EtcdError::Stopped)?;
+            backend.stopping.or(reclaimed).await.map_err(|_| EtcdError::Stopped)?.map_err(failure::read)?;
         }
         Ok(())
     }
