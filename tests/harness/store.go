@@ -129,7 +129,7 @@ func (s *Store) AwaitExit() int {
 
 // IsReady asks the process once whether it serves.
 func (s *Store) IsReady() bool {
-	response, err := s.httpClient(time.Second).Get(s.Endpoint + "/readyz")
+	response, err := s.httpClient(time.Second).Get(s.Endpoint + s.readiness())
 	if err != nil {
 		return false
 	}
@@ -209,7 +209,7 @@ func (s *Store) awaitReady() bool {
 			return false
 		case <-time.After(pollInterval):
 		}
-		response, err := client.Get(s.Endpoint + "/readyz")
+		response, err := client.Get(s.Endpoint + s.readiness())
 		if err != nil {
 			last = err
 			continue
@@ -218,10 +218,18 @@ func (s *Store) awaitReady() bool {
 		if response.StatusCode == http.StatusOK {
 			return true
 		}
-		last = fmt.Errorf("GET /readyz answered %s", response.Status)
+		last = fmt.Errorf("GET %s answered %s", s.readiness(), response.Status)
 	}
 	s.t.Fatalf("%s was not ready within %v: %v", s.kind, readyDeadline, last)
 	return false
+}
+
+// readiness is the page that says whether the store serves. ETCD_BIN may name an etcd that is older than /readyz.
+func (s *Store) readiness() string {
+	if s.kind == "etcd" {
+		return "/health?exclude=NOSPACE&exclude=CORRUPT"
+	}
+	return "/readyz"
 }
 
 // httpClient returns a client without connections that stay: each process is another server.

@@ -19,6 +19,7 @@ mod tests;
 mod write;
 
 pub use catalogue::Catalogue;
+pub use log::log_files;
 pub use pieces::{Pieces, Versions};
 pub use read::{OpenError, ReadError, Record, Snapshot, Version};
 pub use schema::STORAGE_VERSION;

@@ -1,6 +1,6 @@
 //! etcd's log of requests, `member/wal`. What etcd has acknowledged is there; its own file has it a moment later.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bytes::{Buf, Bytes};
@@ -40,16 +40,21 @@ struct Entry {
 /// What a crash leaves at the end of a log.
 struct Torn;
 
-/// Whether the log in `dir` has a request behind the entry `applied`. A torn record may have been one. One file is in
-/// memory at a time, of 64 MB as etcd has them.
-pub(crate) fn has_more(dir: &Path, applied: u64) -> io::Result<bool> {
+/// The files of etcd's log in `dir`, in their order.
+pub fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let files = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
     let mut files = files.collect::<io::Result<Vec<_>>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "wal"));
     // Their names are numbers, all of one length.
     files.sort();
+    Ok(files)
+}
+
+/// Whether the log in `dir` has a request behind the entry `applied`. A torn record may have been one. One file is in
+/// memory at a time, of 64 MB as etcd has them.
+pub(crate) fn has_more(dir: &Path, applied: u64) -> io::Result<bool> {
     let mut missing = None;
-    for file in files {
+    for file in log_files(dir)? {
         let mut rest = Bytes::from(fs::read(file)?);
         loop {
             let entry = match next(&mut rest) {

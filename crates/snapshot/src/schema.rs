@@ -4,8 +4,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use model::{KeyMeta, Revision};
 use prost::encoding::encoded_len_varint;
 
-/// The version of etcd whose buckets these are, as a file and etcd's `Snapshot` tell it.
-pub const STORAGE_VERSION: &str = "3.7.0";
+/// The version of etcd whose buckets these are, as a file and etcd's `Snapshot` tell it. 3.7 has the same ones, and takes such a file;
+/// 3.6 does not start on one that says 3.7.
+pub const STORAGE_VERSION: &str = "3.6.0";
 
 pub(crate) const ALARM: &[u8] = b"alarm";
 pub(crate) const AUTH: &[u8] = b"auth";

@@ -37,7 +37,7 @@ func statusIs(t *testing.T, file string, was state) {
 	if err := json.Unmarshal([]byte(told), &status); err != nil {
 		t.Fatalf("%v: %s", err, told)
 	}
-	if status.Revision != was.Revision || status.TotalKey != len(was.KVs) || status.Version != "3.7.0" {
+	if status.Revision != was.Revision || status.TotalKey != len(was.KVs) || status.Version != "3.6.0" {
 		t.Errorf("etcdutl says %+v, expected revision %d and %d keys", status, was.Revision, len(was.KVs))
 	}
 }

@@ -26,7 +26,7 @@ async fn file(mut pieces: Streaming<SnapshotResponse>) -> Result<Vec<u8>, Status
     while let Some(piece) = pieces.next().await {
         let piece = piece?;
         file.extend_from_slice(&piece.blob);
-        assert_eq!(piece.version, "3.7.0");
+        assert_eq!(piece.version, "3.6.0");
         if let Some(before) = remaining.replace(piece.remaining_bytes) {
             let all_but_the_checksum = (piece.remaining_bytes, before) != (0, 0);
             assert!(!all_but_the_checksum || before - piece.remaining_bytes == piece.blob.len() as u64);

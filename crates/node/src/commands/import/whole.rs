@@ -1,7 +1,7 @@
-use std::fs::{DirEntry, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use snapshot::Snapshot;
+use snapshot::{Snapshot, log_files};
 
 use super::failure::ImportCommandFailure;
 
@@ -31,7 +31,6 @@ pub(super) fn open(file: &Path, as_it_is: bool) -> Result<Snapshot, ImportComman
 fn log_of(file: &Path) -> Option<PathBuf> {
     let log = file.canonicalize().ok()?.parent()?.parent()?.join("wal");
     // An empty one is where the log's own disk is not mounted. One that cannot be read is complained of when it is read.
-    let is_of_log = |entry: DirEntry| entry.path().extension().is_some_and(|extension| extension == "wal");
-    let is_there = log.read_dir().map_or(log.is_dir(), |entries| entries.flatten().any(is_of_log));
+    let is_there = log_files(&log).map_or(log.is_dir(), |files| !files.is_empty());
     is_there.then_some(log)
 }
