@@ -185,14 +185,16 @@ impl Lines<'_> {
             if column.is_number { name.right_aligned() } else { name }
         });
         let names: Vec<Line<'_>> = names.collect();
-        let lines = shown(rows, count).into_iter().map(|row| {
+        let rows = shown(rows, count);
+        let widths: Vec<Constraint> =
+            columns.iter().enumerate().map(|(place, column)| column.width_for(place, &rows)).collect();
+        let lines = rows.into_iter().map(|row| {
             let cells = row.cells.into_iter().zip(&columns).map(|(cell, column)| {
                 let cell = Line::from(cell);
                 if column.is_number { cell.right_aligned() } else { cell }
             });
             TableRow::new(cells.collect::<Vec<_>>())
         });
-        let widths: Vec<Constraint> = columns.iter().map(|column| column.width).collect();
         let area = self.take(1 + count);
         let table =
             Table::new(lines.collect::<Vec<_>>(), widths).header(TableRow::new(names)).column_spacing(1);

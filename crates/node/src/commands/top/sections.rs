@@ -15,8 +15,22 @@ pub(super) struct Section {
 
 pub(super) struct Column {
     pub(super) title: &'static str,
-    pub(super) width: Constraint,
+    width: Constraint,
     pub(super) is_number: bool,
+}
+
+impl Column {
+    /// How wide it is at this place of these rows. A number is never cut: it would lose its first digits.
+    pub(super) fn width_for(&self, place: usize, rows: &[Row]) -> Constraint {
+        let widest =
+            rows.iter().filter_map(|row| u16::try_from(row.cells.get(place)?.chars().count()).ok()).max();
+        match (self.width, widest) {
+            (Constraint::Length(least), Some(widest)) if self.is_number => {
+                Constraint::Length(least.max(widest))
+            }
+            (width, _) => width,
+        }
+    }
 }
 
 pub(super) struct Row {
@@ -25,7 +39,7 @@ pub(super) struct Row {
     pub(super) weight: f64,
 }
 
-/// A column of numbers, as wide as its widest.
+/// A column of numbers, at least: so that the tables are in line.
 const NUMBER: Constraint = Constraint::Length(11);
 
 fn text(title: &'static str, share: u16) -> Column {

@@ -187,3 +187,12 @@ fn rows_are_shared_out_evenly_to_who_wants_them() {
         assert_eq!(shares(&wanted, room), given, "{wanted:?} in {room}");
     }
 }
+
+/// A restore bumps revisions by a billion.
+#[test]
+fn a_long_number_is_shown_whole() {
+    let mut state = state(1);
+    state.partitions[0].revision = Some(1_000_090_213);
+    let shown = shown_at(96, 40, &View { summary: Some(Summary::of(None, state)), ..view() });
+    assert!(shown.contains(" 1,000,090,213\n"), "{shown}");
+}
