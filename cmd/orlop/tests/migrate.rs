@@ -179,3 +179,40 @@ async fn a_store_moves_to_tikv_and_only_to_a_free_prefix() {
     drop(channel);
     stop(source);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_refuses_to_go_on_from_another_source() {
+    let temp = tempfile::tempdir().unwrap();
+    let (_one, from_one, _) = start(&temp.path().join("one")).await;
+    let (_other, from_other, _) = start(&temp.path().join("other")).await;
+    let new = temp.path().join("new");
+    let mut copy =
+        Program::start(&["migrate", &format!("--from={from_one}"), &format!("--data-dir={}", new.display())]);
+    assert!(copy.line().starts_with("caught up"));
+    stop(copy);
+    succeeded(&migrate(&from_one, &new, &["--dry-run"]));
+    let refused = failed(&migrate(&from_other, &new, &["--dry-run"]));
+    assert!(refused.contains("a migration was begun here from the cluster"), "{refused}");
+}
+
+#[cfg(feature = "cluster-tests")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_too_long_for_tikv_is_named_by_a_migration_and_by_an_import() {
+    let (cluster, temp) = (cluster::Cluster::start(), tempfile::tempdir().unwrap());
+    let (source, address, channel) = start(&temp.path().join("old")).await;
+    clients::put(&channel, &format!("/long/{}", "x".repeat(9000)), "1").await.unwrap();
+    let is_refused = |command: &[&str]| {
+        let place = ["--engine=tikv", &cluster.endpoints(), &format!("{}{}", cluster.prefix(), command[0])];
+        let said = failed(&output(&[command, &place].concat(), &[]));
+        assert!(
+            said.contains("begins with /long/xxx") && said.contains("has 9006 bytes") && said.len() < 600,
+            "{said}"
+        );
+    };
+    is_refused(&["migrate", &format!("--from={address}"), "--switch"]);
+    drop(channel);
+    stop(source);
+    let [dir, file] = ["old", "old.db"].map(|name| temp.path().join(name).display().to_string());
+    succeeded(&output(&["export", "--data-dir", &dir, "--to-snapshot", &file], &[]));
+    is_refused(&["import", "--from-snapshot", &file]);
+}

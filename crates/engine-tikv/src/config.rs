@@ -68,6 +68,12 @@ pub enum ConfigError {
     Tls(String),
 }
 
+/// A [`Config::service`] for `who` with the store under `prefix`. PD takes that for a path and cleans it: unescaped, `blue` and
+/// `blue/` would be one service, and each store would give up what the other one needs.
+pub fn service_of(who: &str, prefix: &str) -> String {
+    format!("{who}/{}", prefix.replace('%', "%25").replace('/', "%2F").replace('.', "%2E"))
+}
+
 impl Config {
     /// The configuration for the cluster of this PD, in the clear, with old versions kept for ten minutes.
     pub fn new(pd_endpoints: Vec<String>) -> Config {

@@ -3,15 +3,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base::{PlantedBug, is_planted};
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine, KeySpan, ReadError, Snapshot, Usage, Write};
+use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, Usage, Write};
 use futures_util::future::try_join_all;
 use thiserror::Error;
 
 use crate::client::Client;
 use crate::config::{Config, ConfigError};
 use crate::gc::{Collected, interval};
-use crate::limits::READ_TIME_MAX;
+use crate::limits::{READ_TIME_MAX, TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX};
 use crate::pd::Pd;
 use crate::shared::{Shared, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
@@ -141,6 +142,9 @@ impl Engine for TikvEngine {
     /// PD's, to the millisecond.
     async fn time(&self) -> Result<Duration, ReadError> {
         self.check_open()?;
+        if is_planted(PlantedBug::ClockOfItsOwn) {
+            return Ok(self.shared.config.clock.now());
+        }
         let now = self.shared.timestamp().await.map_err(ReadError::Unavailable)?;
         Ok(Duration::from_millis(u64::try_from(now.physical).unwrap_or(0)))
     }
@@ -149,6 +153,10 @@ impl Engine for TikvEngine {
         self.check_open()?;
         let spans = spans.iter().filter(|span| !crate::cursor::is_empty(span));
         try_join_all(spans.map(|span| self.shared.settle_span(span))).await.map(drop)
+    }
+
+    fn limits(&self) -> Limits {
+        Limits { key_bytes_max: TIKV_RECORD_KEY_BYTES_MAX, batch_bytes_max: TIKV_BATCH_BYTES_MAX }
     }
 
     fn take_unreached(&self) -> Vec<Bytes> {

@@ -36,6 +36,6 @@ mod snapshot;
 mod tests;
 mod unreached;
 
-pub use config::{Collecting, Config, ConfigError, Tls};
+pub use config::{Collecting, Config, ConfigError, Tls, service_of};
 pub use engine::{ConnectError, TikvEngine};
 pub use gc::Collected;

@@ -27,6 +27,12 @@ pub(crate) const PAUSE_WHEN_BUSY: Duration = Duration::from_millis(100);
 /// The longest pause between two tries, unless TiKV asks for a longer one.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
+/// TiKV takes keys of 4 KiB (storage.max-key-size; 8 KiB in newer versions) in an encoding of its own, which adds an eighth.
+pub(crate) const TIKV_RECORD_KEY_BYTES_MAX: usize = 3600;
+/// `tikv-client` 0.4 sends a transaction in parts of 16 KiB, and makes for each of them a copy of the whole and a list of all its keys:
+/// time and memory grow with the square of its size. So much makes some 32 parts.
+pub(crate) const TIKV_BATCH_BYTES_MAX: usize = 512 << 10;
+
 /// The largest message that is taken from TiKV: above the largest record that a batch can hold.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// What one request should bring back. TiKV is asked for a number of records, and sends them however large they are: what does

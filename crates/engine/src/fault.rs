@@ -23,7 +23,8 @@ use self::hold::{Gate, HoldPoint};
 use self::plan::Plan;
 pub use self::plan::{CommitFault, FaultCounts, FaultRates, ReadFault};
 use crate::{
-    Batch, CommitError, Engine, FilePlace, KeySpan, ReadError, Scan, ScanPage, Snapshot, Usage, Verified,
+    Batch, CommitError, Engine, FilePlace, KeySpan, Limits, ReadError, Scan, ScanPage, Snapshot, Usage,
+    Verified,
 };
 
 /// Batches that wait to be applied late; one more pushes the oldest into the engine.
@@ -243,6 +244,10 @@ impl Engine for FaultEngine {
     async fn verify(&self, at: FilePlace, bytes_max: usize) -> Result<Verified, ReadError> {
         self.shared.meet_read_fault().await?;
         self.inner.verify(at, bytes_max).await
+    }
+
+    fn limits(&self) -> Limits {
+        self.inner.limits()
     }
 
     fn take_unreached(&self) -> Vec<Bytes> {

@@ -89,6 +89,11 @@ pub trait Engine: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// What the engine takes; the same for as long as it lives. Cheap: no I/O.
+    fn limits(&self) -> Limits {
+        Limits::NONE
+    }
+
     /// What the engine occupies now. Cheap: no I/O.
     fn usage(&self) -> Usage;
 
@@ -187,6 +192,20 @@ pub struct Verified {
     pub damage: Option<String>,
     /// Where to go on; `None` behind the last file.
     pub next: Option<FilePlace>,
+}
+
+/// What an engine takes, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The longest key of a record. A batch with a longer one may be refused, each time that it is offered.
+    pub key_bytes_max: usize,
+    /// Keys and values in a batch. A larger one is taken, but costs more than two of half the size.
+    pub batch_bytes_max: usize,
+}
+
+impl Limits {
+    /// Of an engine that has none that anybody meets.
+    pub const NONE: Limits = Limits { key_bytes_max: usize::MAX, batch_bytes_max: usize::MAX };
 }
 
 /// What an engine occupies, in bytes.

@@ -28,6 +28,12 @@ impl KeySpace {
         record.freeze()
     }
 
+    /// Whether no record of `key` has a key of more than `bytes_max`: those of its objects are the longest.
+    pub fn fits(&self, key: &[u8], bytes_max: usize) -> bool {
+        // As a rule none is near: the encoding doubles it at most, and a prefix is short.
+        key.len() <= bytes_max / 4 || self.object_key(key, Revision::MAX).len() <= bytes_max
+    }
+
     /// Where the object of an encoded `KeyValue` is.
     pub fn object_key_of(&self, key_value: &[u8]) -> Result<Bytes, &'static str> {
         Ok(self.object_key(key_in(key_value)?, meta_of(key_value)?.mod_revision))

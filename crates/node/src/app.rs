@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Random, Shutdown, Supervisor, SystemClock, SystemRandom, TaskKind};
-use engine::Engine;
+use engine::{Engine, Limits};
 use partition::{BatchLimits, Candidate, LeaderLease, OpenFailure, Presence, Settings, Store};
 use prometheus_client::registry::Registry;
 use server::tls::{TlsAcceptor, TlsError, TlsSettings};
@@ -26,13 +26,9 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// What was asked while a leader died is answered by the next one, however long the lease is. etcd gives a request as much
 /// beyond the time in which another leader is elected.
 const ANSWERED_AFTER_LEASE: Duration = Duration::from_secs(5);
-/// TiKV takes keys of 4 KiB (storage.max-key-size; 8 KiB in newer versions) in an encoding of its own, which adds an eighth.
-const TIKV_RECORD_KEY_BYTES_MAX: usize = 3600;
-/// `tikv-client` 0.4 sends a transaction in parts of 16 KiB, and makes for each of them a copy of the whole and a list of all its keys:
-/// time and memory grow with the square of its size, and all that write to the partition wait. Each change is two or three records.
+/// What a transaction costs on TiKV grows with the square of its size, and all that write to the partition wait. Each change is two or
+/// three records.
 const TIKV_CHANGES_MAX: usize = 5000;
-/// So much makes some 32 parts.
-const TIKV_BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// What a server takes from the world outside and a test brings itself.
 #[derive(Clone)]
@@ -158,7 +154,7 @@ impl App {
         let (key_count, revision) = (store.keys.key_count(), store.keys.revision().get());
         let (served, clock) = (store.clone(), world.clock.clone());
         let parts = server::Parts {
-            config: server_config(config, store.cluster_id, advertised.clone()),
+            config: server_config(config, engine.limits(), store.cluster_id, advertised.clone()),
             fleet: fleet(config, peer_urls),
             store,
             engine: engine.clone(),
@@ -327,7 +323,7 @@ async fn open_store(
         batch: match config.engine {
             EngineKind::Tikv => BatchLimits {
                 changes_max: TIKV_CHANGES_MAX,
-                bytes_max: TIKV_BATCH_BYTES_MAX,
+                bytes_max: engine.limits().batch_bytes_max,
                 spans_partitions: false,
             },
             EngineKind::Embedded | EngineKind::Memory => {
@@ -366,17 +362,19 @@ fn leader_lease(config: &Config) -> Option<LeaderLease> {
     (config.engine == EngineKind::Tikv).then_some(LeaderLease { length: config.leader_lease })
 }
 
-fn server_config(config: &Config, cluster_id: u64, advertised: Vec<String>) -> server::Config {
+fn server_config(
+    config: &Config,
+    limits: Limits,
+    cluster_id: u64,
+    advertised: Vec<String>,
+) -> server::Config {
     let alone = server::Config::default();
     server::Config {
         request_timeout: leader_lease(config)
             .map_or(alone.request_timeout, |lease| lease.length + ANSWERED_AFTER_LEASE),
         peer_keepalive: leader_lease(config)
             .map_or(alone.peer_keepalive, |lease| (lease.length / 2, lease.length / 2)),
-        record_key_bytes_max: match config.engine {
-            EngineKind::Tikv => TIKV_RECORD_KEY_BYTES_MAX,
-            EngineKind::Embedded | EngineKind::Memory => alone.record_key_bytes_max,
-        },
+        record_key_bytes_max: limits.key_bytes_max,
         name: config.name.clone(),
         member_id: fleet::member_id(cluster_id, &config.name),
         advertise_client_urls: advertised,

@@ -23,8 +23,8 @@ use crate::migration::Steps;
 
 /// One batch of an import has at most so many records: what it takes in memory, and of an engine's patience.
 pub(crate) const IMPORT_RECORDS_MAX: usize = 2048;
-/// And no further one when they have so many bytes. TiKV takes some 8 MiB at a time.
-pub(crate) const IMPORT_BYTES_MAX: usize = 4 << 20;
+/// And no further one when they have so many bytes, or as many as the engine likes.
+const IMPORT_BYTES_MAX: usize = 4 << 20;
 /// So often a batch is offered that the engine refuses, or whose outcome it does not say. TiKV tries for 10 s each time.
 const IMPORT_OFFERS_MAX: usize = 30;
 const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -43,6 +43,9 @@ pub enum ImportFailure {
          What `orlop migrate` has begun it goes on with"
     )]
     Unfinished,
+    /// The engine would not take a key.
+    #[error("{0}: delete it where it comes from, or choose the embedded engine")]
+    Key(#[from] KeyTooLong),
     /// It could not be looked at.
     #[error("the engine cannot be read: {0}")]
     Read(ReadFailure),
@@ -52,6 +55,24 @@ pub enum ImportFailure {
     /// All was written, and it is not known whether the last record, which makes a store of it, was taken.
     #[error("it is not known whether the last record was written: {0}")]
     Unclear(CommitError),
+}
+
+/// A key that is longer than the engine takes.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("the key that begins with {:.80} has {} bytes, more than the engine takes", .0.to_string(), .0.as_slice().len())]
+pub struct KeyTooLong(pub Key);
+
+/// Whether the engine takes the records of `key`. It would refuse them as it does when it is busy, without saying which.
+pub(crate) fn check_key(engine: &dyn Engine, space: &KeySpace, key: &Key) -> Result<(), KeyTooLong> {
+    match space.fits(key.as_slice(), engine.limits().key_bytes_max) {
+        true => Ok(()),
+        false => Err(KeyTooLong(key.clone())),
+    }
+}
+
+/// The bytes of keys and values that fill a batch.
+pub(crate) fn batch_bytes_max(engine: &dyn Engine) -> usize {
+    IMPORT_BYTES_MAX.min(engine.limits().batch_bytes_max)
 }
 
 /// A store that is being founded. When it is dropped before [`Import::finish`], no server starts on it.
@@ -143,14 +164,15 @@ impl Import {
 
     /// Adds a live key in its newest version.
     pub async fn live(&mut self, key: &Key, meta: &KeyMeta, value: &[u8]) -> Result<(), ImportFailure> {
+        self.replaced(key, meta, value).await?;
         let index_key = self.space.index_key(key.as_slice());
         let index = self.space.encode_index(&index_key, meta);
-        self.put(index_key, index).await?;
-        self.replaced(key, meta, value).await
+        self.put(index_key, index).await
     }
 
     /// Adds a version that the newest revision replaced or deleted: who watches is told of it as the previous one.
     pub async fn replaced(&mut self, key: &Key, meta: &KeyMeta, value: &[u8]) -> Result<(), ImportFailure> {
+        check_key(self.engine.as_ref(), &self.space, key)?;
         let object_key = self.space.object_key(key.as_slice(), meta.mod_revision);
         let object = self.space.encode_put(&object_key, key.as_slice(), meta, value);
         self.put(object_key, object).await
@@ -160,6 +182,7 @@ impl Import {
     /// there was none or nobody knows any more.
     pub async fn change(&mut self, change: Change) -> Result<(), ImportFailure> {
         if change.kind == ChangeKind::Delete {
+            check_key(self.engine.as_ref(), &self.space, &change.key)?;
             let object_key = self.space.object_key(change.key.as_slice(), change.revision);
             let tombstone = self.space.encode_tombstone(&object_key);
             self.put(object_key, tombstone).await?;
@@ -247,7 +270,9 @@ impl Import {
     async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), ImportFailure> {
         self.batch_bytes += key.len() + value.len();
         self.batch.put(key, value);
-        if self.batch.writes.len() < IMPORT_RECORDS_MAX && self.batch_bytes < IMPORT_BYTES_MAX {
+        if self.batch.writes.len() < IMPORT_RECORDS_MAX
+            && self.batch_bytes < batch_bytes_max(self.engine.as_ref())
+        {
             return Ok(());
         }
         self.flush().await

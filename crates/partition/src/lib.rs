@@ -69,7 +69,7 @@ pub use assignments::{Assignments, Owners};
 pub use complaints::Complaints;
 pub use error::{ReadFailure, SystemFailure, TxnFailure};
 pub use events::EventsPage;
-pub use import::{Import, ImportFailure};
+pub use import::{Import, ImportFailure, KeyTooLong};
 pub use layout::meta::Leader;
 pub use leadership::{LeaderLease, NotConfirmed, Outages};
 pub use log_reader::{Content, LogFailure, LogHead, LogItem, LogPage, LogReader};

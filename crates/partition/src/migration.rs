@@ -23,7 +23,7 @@ use model::{Key, KeyMeta, KeyRange, Revision};
 use thiserror::Error;
 
 use crate::error::ReadFailure;
-use crate::import::{ImportFailure, occupied};
+use crate::import::{ImportFailure, KeyTooLong, batch_bytes_max, check_key, occupied};
 use batch::Unit;
 pub use ending::{Ending, Ready};
 pub(crate) use steps::Steps;
@@ -57,6 +57,9 @@ pub enum MigrationFailure {
     /// A step failed before, or was not waited for: only [`Migration::open`] goes on.
     #[error("the migration was broken off: begin it again, and it goes on")]
     Over,
+    /// The engine would not take a key.
+    #[error("{0}: delete it in the source, put any other key, compact the source there, and run this again")]
+    Key(#[from] KeyTooLong),
     /// It could not be read, or is damaged.
     #[error("what is copied cannot be read: {0}")]
     Read(#[from] ReadFailure),
@@ -171,6 +174,8 @@ impl Migration {
         migration.steps.claim(&migration.space, &mut batch);
         migration.commit(batch).await?;
         migration.is_alone().await?;
+        // So the claim is not the last step, and others can tell it from their own.
+        migration.step(Batch::new(), migration.state().clone()).await?;
         if migration.state().is_ending {
             migration.take_back_ending().await?;
         }
@@ -204,6 +209,12 @@ impl Migration {
         batch.delete(self.steps.last_key(&self.space));
         self.commit(batch).await?;
         Err(MigrationFailure::Rival)
+    }
+
+    /// Whether another process has gone on since this one began, and may make a store of the copy, or has. Changes nothing.
+    pub async fn is_superseded(&self) -> Result<bool, MigrationFailure> {
+        let there = steps_in(self.engine.snapshot().await?.as_ref(), &self.space).await?;
+        Ok(there.is_some_and(|there| self.steps.has_later_claim(&there)))
     }
 
     /// How far it is.
@@ -269,6 +280,7 @@ impl Migration {
         new: Copied,
         at: Revision,
     ) -> Result<(), MigrationFailure> {
+        check_key(self.engine.as_ref(), &self.space, &new.key)?;
         self.make_room(unit, new.value.len(), at).await?;
         unit.replace(&self.space, old, &new);
         Ok(())
@@ -281,7 +293,9 @@ impl Migration {
         bytes: usize,
         at: Revision,
     ) -> Result<(), MigrationFailure> {
-        let Some(last) = unit.last_if_full(bytes) else { return Ok(()) };
+        let Some(last) = unit.last_if_full(bytes, batch_bytes_max(self.engine.as_ref())) else {
+            return Ok(());
+        };
         let copied_at = self.state().copied_at.max(at);
         let state =
             Moving { copied_at, rest: Some(last.successor().bytes().clone()), ..self.state().clone() };
@@ -296,10 +310,11 @@ impl Migration {
         watched: Revision,
     ) -> Result<(), MigrationFailure> {
         let mut rest = changes.into_iter().peekable();
+        let bytes_max = batch_bytes_max(self.engine.as_ref()) / 2;
         while rest.peek().is_some() {
             let mut some = Vec::new();
             let mut bytes = 0;
-            while some.len() < CHANGES_PER_STEP_MAX && bytes < crate::import::IMPORT_BYTES_MAX / 2 {
+            while some.len() < CHANGES_PER_STEP_MAX && bytes < bytes_max {
                 let Some(change) = rest.next() else { break };
                 if let Arrival::Put(version) = &change {
                     bytes += version.value.len();
@@ -332,12 +347,15 @@ impl Migration {
                 Some(record) => Some(self.space.decode_index(index_key, &record)?.1),
                 None => None,
             };
-            // A page was read when this had happened.
-            if old.is_some_and(|old| old.mod_revision >= change.revision()) {
+            // A page was read when this had happened. Not so at the same revision: one of etcd can change a key twice.
+            if old.is_some_and(|old| old.mod_revision > change.revision()) {
                 continue;
             }
             match (change, old) {
-                (Arrival::Put(version), old) => unit.replace(&self.space, old, &version),
+                (Arrival::Put(version), old) => {
+                    check_key(self.engine.as_ref(), &self.space, &version.key)?;
+                    unit.replace(&self.space, old, &version);
+                }
                 (Arrival::Delete(key, _), Some(old)) => unit.delete(&self.space, &key, &old),
                 (Arrival::Delete(..), None) => {}
             }

@@ -3,7 +3,7 @@
 //! What frees space is always let in: deletions, compactions, the end of leases.
 
 use layout::system::Alarm;
-use model::{Key, Op, PutOp, PutValue, Revision, Txn};
+use model::{Op, PutOp, PutValue, Txn};
 use prost::Message;
 use tonic::Status;
 use tracing::warn;
@@ -30,13 +30,8 @@ impl Backend {
 
     /// Refuses a transaction that may put a key which the engine does not take: others would wait behind it for nothing.
     pub(crate) fn check_keys(&self, txn: &Txn) -> Result<(), EtcdError> {
-        let record_key_len =
-            |key: &Key| self.config.key_space.object_key(key.as_slice(), Revision::MAX).len();
-        // As a rule none is near.
-        let is_long = |put: &PutOp| {
-            put.key.as_slice().len() > self.config.record_key_bytes_max / 4
-                && record_key_len(&put.key) > self.config.record_key_bytes_max
-        };
+        let is_long =
+            |put: &PutOp| !self.config.key_space.fits(put.key.as_slice(), self.config.record_key_bytes_max);
         match any_put(txn, &is_long) {
             true => Err(EtcdError::RequestTooLarge),
             false => Ok(()),

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"math"
+	"path"
 	"sync"
 
 	"github.com/pingcap/kvproto/pkg/pdpb"
@@ -77,11 +78,12 @@ func (s *pd) UpdateGCSafePoint(
 	return &pdpb.UpdateGCSafePointResponse{Header: header(), NewSafePoint: p.safe}, nil
 }
 
-// UpdateServiceGCSafePoint registers how far a service allows to forget, and answers with the least of all.
+// UpdateServiceGCSafePoint registers how far a service allows to forget, and answers with the least of all. As for PD,
+// its name is a path.
 func (s *pd) UpdateServiceGCSafePoint(
 	_ context.Context, r *pdpb.UpdateServiceGCSafePointRequest,
 ) (*pdpb.UpdateServiceGCSafePointResponse, error) {
-	p, now, service := &s.cluster.gc, s.cluster.clock.seconds(), string(r.GetServiceId())
+	p, now, service := &s.cluster.gc, s.cluster.clock.seconds(), path.Clean(string(r.GetServiceId()))
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	name, least := p.least(now)

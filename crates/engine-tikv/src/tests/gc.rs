@@ -6,7 +6,7 @@ use engine::{Batch, Direction, Engine, KeySpan, ReadError, Scan};
 use tikv_client::TimestampExt;
 
 use super::cluster::{Cluster, batch_of, values};
-use crate::{Collecting, Config};
+use crate::{Collecting, Config, service_of};
 
 const LIFETIME: Duration = Duration::from_secs(100);
 
@@ -139,6 +139,17 @@ async fn who_would_collect_less_than_another_store_does_not_fail() {
         one.unwrap();
         other.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stores_whose_prefixes_are_the_same_path_each_keep_what_they_need() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let store = async |prefix: &str| {
+        cluster.connect_with(Config { service: service_of("orlop", prefix), ..config(&cluster) }).await
+    };
+    let (_waits, collects) = (store("blue").await, store("./blue/").await);
+    cluster.admin("/advance?ms=200000").await;
+    assert_eq!(collects.advance_gc(u64::MAX >> 1).await.unwrap().held_by.as_deref(), Some("orlop/blue"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

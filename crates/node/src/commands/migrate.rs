@@ -129,6 +129,7 @@ async fn migrate(arguments: &MigrateArguments) -> Result<(), MigrateFailure> {
     let left = left(&arguments.store, &place).await?;
     if arguments.dry_run {
         let (head, keys) = (source.head().await?, source.count().await?);
+        left.as_ref().map_or(Ok(()), |left| head.check_goes_on(left, &place))?;
         let leases = source.leases().await?.len();
         arguments.say(&could(head, (keys, leases), left.as_ref(), &place));
         return Ok(());

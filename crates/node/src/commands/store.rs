@@ -393,10 +393,9 @@ impl StoreArguments {
             gc_lifetime: self.tikv_gc_lifetime.unwrap_or(GC_LIFETIME),
             collecting: engine_tikv::Collecting::Elsewhere,
             // Neither the servers' own nor that of another command: each would say anew what the others need.
-            service: format!(
-                "orlop-command/{}/{:016x}",
+            service: engine_tikv::service_of(
+                &format!("orlop-command-{:016x}", base::Random::next_u64(&SystemRandom)),
                 space.prefix(),
-                base::Random::next_u64(&SystemRandom)
             ),
             releases_service: true,
             ..engine_tikv::Config::new(endpoints)

@@ -3,7 +3,7 @@ use layout::KeySpace;
 use model::{Key, KeyMeta};
 
 use super::Copied;
-use crate::import::{IMPORT_BYTES_MAX, IMPORT_RECORDS_MAX};
+use crate::import::IMPORT_RECORDS_MAX;
 
 /// Records of whole keys that go into one batch: all of a key, and no key twice.
 #[derive(Default)]
@@ -40,10 +40,9 @@ impl Unit {
         self.last = Some(key.clone());
     }
 
-    /// The last key, when one more of so many bytes had no room.
-    pub(super) fn last_if_full(&self, bytes: usize) -> Option<Key> {
-        let is_full =
-            self.batch.writes.len() + 3 > IMPORT_RECORDS_MAX || self.bytes + bytes > IMPORT_BYTES_MAX;
+    /// The last key, when one more of so many bytes had no room in `bytes_max`.
+    pub(super) fn last_if_full(&self, bytes: usize, bytes_max: usize) -> Option<Key> {
+        let is_full = self.batch.writes.len() + 3 > IMPORT_RECORDS_MAX || self.bytes + bytes > bytes_max;
         self.last.clone().filter(|_| is_full)
     }
 

@@ -120,6 +120,7 @@ impl Migration {
 fn of_import(failure: ImportFailure) -> MigrationFailure {
     match failure {
         ImportFailure::Write(error) => MigrationFailure::of_commit(error),
+        ImportFailure::Key(key) => MigrationFailure::Key(key),
         ImportFailure::Read(failure) => MigrationFailure::Read(failure),
         other => MigrationFailure::Occupied(other),
     }

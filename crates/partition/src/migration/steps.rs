@@ -64,6 +64,11 @@ impl Steps {
         self.number == there.number
     }
 
+    /// Whether among the steps that are there another process has a later first one, and more behind that.
+    pub(super) fn has_later_claim(&self, there: &Steps) -> bool {
+        there.stay.iter().max() > self.stay.last()
+    }
+
     /// Where the last one is.
     pub(super) fn last_key(&self, space: &KeySpace) -> Bytes {
         space.moving_key(self.number)

@@ -30,8 +30,7 @@ impl Rests {
         let Some(range) = copy_of(range) else { return };
         let mut rests = self.0.lock();
         if rests.len() == RESTS_MAX {
-            let is_of_list =
-                |(at, of, _): &(Revision, KeyRange, _)| *at == revision && of.end() == range.end();
+            let is_of_list = |rest| is_of_list(rest, revision, &range);
             let has_enough = rests.iter().filter(|rest| is_of_list(rest)).count() >= RESTS_OF_A_LIST_MAX;
             let oldest = rests.iter().position(|rest| !has_enough || is_of_list(rest));
             rests.remove(oldest.unwrap_or(0));
@@ -42,12 +41,17 @@ impl Rests {
     /// The least that is remembered of the state at `revision` of which `range` is the end.
     pub(crate) fn nearest(&self, revision: Revision, range: &KeyRange) -> Option<Rest> {
         let rests = self.0.lock();
-        let of_list = rests.iter().filter(|(at, of, _)| *at == revision && of.end() == range.end());
+        let of_list = rests.iter().filter(|rest| is_of_list(rest, revision, range));
         let before = of_list.filter(|(_, of, _)| of.contains(range.start()));
         let (_, of, count) = before.max_by_key(|(_, of, _)| of.start())?;
         let skipped = KeyRange::between(&Key::new(of.start().clone()).ok()?, range.start().clone());
         Some(Rest { count: *count, skipped })
     }
+}
+
+/// The pieces of a list are of one revision, and end alike.
+fn is_of_list((at, of, _): &(Revision, KeyRange, usize), revision: Revision, range: &KeyRange) -> bool {
+    *at == revision && of.end() == range.end()
 }
 
 /// One that shares no bytes with a request; none of one that is not worth keeping.

@@ -365,3 +365,32 @@ async fn who_comes_while_another_one_goes_on_or_ends_withdraws() {
         is_as_source(memory, &source).await;
     }
 }
+
+#[tokio::test]
+async fn a_key_that_one_revision_puts_and_deletes_is_gone_though_the_two_come_apart() {
+    let (engine, mut source) = (Arc::new(MemoryEngine::new()), Source::default());
+    let mut migration = open(&engine).await.unwrap();
+    migration.start(source.revision()).await.unwrap();
+    copy_all(&mut migration, &source).await;
+    source.write(&[(0, Some(1))].into());
+    let (put, revision) = source.changes(Revision::FIRST, 1);
+    migration.changes(put, revision.previous()).await.unwrap();
+    migration.changes(vec![Arrival::Delete(key("a"), revision)], revision).await.unwrap();
+    let nothing = Page { versions: Vec::new(), at: revision, rest: None };
+    assert_eq!(migration.difference(&Bytes::new(), &nothing).await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_process_finds_out_whether_another_one_has_gone_on_also_after_its_own_end() {
+    let (engine, source) = (Arc::new(MemoryEngine::new()), Source::default());
+    let mut first = open(&engine).await.unwrap();
+    first.start(source.revision()).await.unwrap();
+    copy_all(&mut first, &source).await;
+    assert_eq!(first.is_superseded().await, Ok(false));
+    let mut second = open(&engine).await.unwrap();
+    assert_eq!(first.is_superseded().await, Ok(true));
+    drop(second.end(source.ending()).await.unwrap());
+    assert_eq!(second.is_superseded().await, Ok(false));
+    open(&engine).await.unwrap().end(source.ending()).await.unwrap().found().await.unwrap();
+    assert_eq!((first.is_superseded().await, second.is_superseded().await), (Ok(true), Ok(true)));
+}

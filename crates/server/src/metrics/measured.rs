@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use base::Clock;
 use bytes::Bytes;
 use engine::{
-    Batch, CommitError, Engine, FilePlace, KeySpan, ReadError, Scan, ScanPage, Snapshot, Usage, Verified,
-    Write,
+    Batch, CommitError, Engine, FilePlace, KeySpan, Limits, ReadError, Scan, ScanPage, Snapshot, Usage,
+    Verified, Write,
 };
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -217,6 +217,10 @@ impl Engine for MeasuredEngine {
 
     async fn verify(&self, at: FilePlace, bytes_max: usize) -> Result<Verified, ReadError> {
         self.engine.verify(at, bytes_max).await
+    }
+
+    fn limits(&self) -> Limits {
+        self.engine.limits()
     }
 
     fn take_unreached(&self) -> Vec<Bytes> {

@@ -7,7 +7,7 @@ use base::SystemRandom;
 use engine::Engine;
 use layout::KeySpace;
 use model::Revision;
-use partition::{Arrival, Migration, MigrationFailure, Page};
+use partition::{Arrival, Migration, Page};
 use tokio::time::MissedTickBehavior;
 
 use super::failure::MigrateFailure;
@@ -186,11 +186,7 @@ impl<'a> Mover<'a> {
     pub(super) async fn page_at(&mut self, start: &[u8], at: Revision) -> Result<Page, MigrateFailure> {
         let mut tries = 0;
         loop {
-            let read = tokio::select! {
-                biased;
-                () = self.stop.asked() => return Err(MigrateFailure::Stopped),
-                read = self.source.page(start, Some(at)) => read,
-            };
+            let read = self.stop.or(self.source.page(start, Some(at))).await;
             tries += 1;
             match read {
                 Err(failure) if failure.may_pass() => self.wait_for_source(failure, tries).await?,
@@ -208,12 +204,7 @@ impl<'a> Mover<'a> {
         if self.stop.asked_within(TRY_AGAIN_AFTER).await {
             return Err(MigrateFailure::Stopped);
         }
-        let connected = tokio::select! {
-            biased;
-            () = self.stop.asked() => return Err(MigrateFailure::Stopped),
-            connected = Source::connect(self.arguments) => connected,
-        };
-        match connected {
+        match self.stop.or(Source::connect(self.arguments)).await {
             Ok(source) => self.source = source,
             // The old connection fails too, and counts.
             Err(failure) if failure.may_pass() => {}
@@ -266,17 +257,18 @@ impl<'a> Mover<'a> {
     /// Asks where the source stands, which must be the one that was there before.
     pub(super) async fn ask(&mut self) -> Result<Head, MigrateFailure> {
         let head = self.source.head().await?;
-        let state = self.migration.state();
-        if head.cluster_id != state.source {
-            let other = MigrationFailure::OtherSource { begun: state.source, found: head.cluster_id };
-            return Err(MigrateFailure::of_target(self.place)(other));
-        }
-        let before = state.watched.max(state.copied_at);
-        if head.revision < before {
-            return Err(MigrateFailure::GoneBack { before, now: head.revision });
-        }
+        head.check_goes_on(self.migration.state(), self.place)?;
         self.newest = head;
         Ok(head)
+    }
+
+    /// Clears the source's alarm, through another member if this one does not answer; false when it is still raised.
+    pub(super) async fn unfence(&mut self) -> bool {
+        let anew = async { Source::connect(self.arguments).await?.unfence().await };
+        match self.source.unfence().await {
+            Ok(is_cleared) => is_cleared,
+            Err(_) => anew.await.unwrap_or(false),
+        }
     }
 
     /// A watch of what comes behind what was carried over; from the newest revision on where nothing was.

@@ -1,16 +1,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use layout::meta::Moving;
 use model::{Key, KeyMeta, LeaseId, Revision};
-use partition::{Copied, Page};
+use partition::{Copied, MigrationFailure, Page};
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, AuthStatusRequest, RangeRequest, RangeResponse, ResponseHeader,
-    alarm_request::AlarmAction,
+    AlarmMember, AlarmRequest, AlarmType, AuthStatusRequest, AuthenticateRequest, RangeRequest,
+    RangeResponse, ResponseHeader, alarm_request::AlarmAction,
 };
 use proto::mvccpb::KeyValue;
 use tonic::transport::Channel;
@@ -18,7 +19,7 @@ use tonic::transport::Channel;
 use super::SourceArguments;
 use super::failure::MigrateFailure;
 use super::watch::Watch;
-use crate::commands::ask::{self, ALL, AtOnce, in_time};
+use crate::commands::ask::{self, ALL, AtOnce, NoAnswer, in_time};
 use crate::commands::client::ClientFailure;
 
 #[cfg(test)]
@@ -34,6 +35,21 @@ pub(super) struct Head {
     pub(super) cluster_id: u64,
     pub(super) revision: Revision,
     member_id: u64,
+}
+
+impl Head {
+    /// Fails unless this is the source that the copy at `place` is of, and no older state of it.
+    pub(super) fn check_goes_on(&self, copy: &Moving, place: &str) -> Result<(), MigrateFailure> {
+        if self.cluster_id != copy.source {
+            let other = MigrationFailure::OtherSource { begun: copy.source, found: self.cluster_id };
+            return Err(MigrateFailure::of_target(place)(other));
+        }
+        let before = copy.watched.max(copy.copied_at);
+        match self.revision < before {
+            true => Err(MigrateFailure::GoneBack { before, now: self.revision }),
+            false => Ok(()),
+        }
+    }
 }
 
 /// The servers that are copied from.
@@ -104,9 +120,25 @@ impl Source {
 
     /// Refuses one whose users would all be let in.
     pub(super) async fn has_no_auth(&mut self) -> Result<(), MigrateFailure> {
-        match in_time(self.auth.auth_status(AuthStatusRequest {})).await?.into_inner().enabled {
-            true => Err(MigrateFailure::Auth),
-            false => Ok(()),
+        let is_enabled = match in_time(self.auth.auth_status(AuthStatusRequest {})).await {
+            Ok(answer) => answer.into_inner().enabled,
+            // etcd 3.4 has no such call, and 3.5 answers it to root alone when authentication is enabled.
+            Err(NoAnswer::Refused(status)) => self.knows_users().await.ok_or(status)?,
+            Err(why) => return Err(why.into()),
+        };
+        if is_enabled { Err(MigrateFailure::Auth) } else { Ok(()) }
+    }
+
+    /// Whether authentication is enabled, by why a login without a name is refused; none when that does not tell.
+    async fn knows_users(&mut self) -> Option<bool> {
+        let Err(NoAnswer::Refused(status)) =
+            in_time(self.auth.authenticate(AuthenticateRequest::default())).await
+        else {
+            return None;
+        };
+        match status.message() {
+            "etcdserver: authentication is not enabled" => Some(false),
+            message => message.starts_with("etcdserver: authentication failed").then_some(true),
         }
     }
 

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use super::failure::MigrateFailure;
 use crate::signals::Signals;
 
 /// Whether somebody has asked this process to stop.
@@ -20,6 +21,24 @@ impl Stop {
             self.signals.next().await;
             self.is_asked = true;
         }
+    }
+
+    /// What `work` comes to, unless somebody asks before, or has.
+    pub(super) async fn or<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, MigrateFailure>>,
+    ) -> Result<T, MigrateFailure> {
+        tokio::select! {
+            biased;
+            () = self.asked() => Err(MigrateFailure::Stopped),
+            done = work => done,
+        }
+    }
+
+    /// As if a signal had come, which would reach all tests of the process.
+    #[cfg(test)]
+    pub(super) fn ask(&mut self) {
+        self.is_asked = true;
     }
 
     /// Whether somebody asks within this time.

@@ -11,6 +11,7 @@ use partition::{Arrival, Copied, Ending, ImportFailure, MigrationFailure, Page};
 
 use super::failure::MigrateFailure;
 use super::mover::{Ended, Mover, Until};
+use super::source::Source;
 use super::watch::{Known, Told};
 use crate::commands::ask::is_compacted;
 
@@ -80,25 +81,28 @@ pub(super) async fn switch(mover: &mut Mover<'_>, fence: bool) -> Result<Moved, 
         Ok(()) => try_to_switch(mover).await,
         Err(failure) => Err(failure),
     };
-    match switched {
-        // Where there may be a new store, nobody is to write to the old one by mistake.
-        Err(failure) if fence && (was_fenced || failure.may_be_switched()) => {
-            Err(MigrateFailure::Fenced(Box::new(failure)))
-        }
-        // Also when it is not known whether the alarm was raised.
-        Err(failure) if fence && !matches!(mover.source.unfence().await, Ok(true)) => {
-            Err(MigrateFailure::Fenced(Box::new(failure)))
-        }
-        switched => switched,
+    let failure = match switched {
+        Err(failure) if fence => failure,
+        switched => return switched,
+    };
+    // Where there may be a new store, nobody is to write to the old one by mistake.
+    let stays = was_fenced || failure.may_be_switched() || mover.migration.is_superseded().await == Ok(true);
+    // Also when it is not known whether the alarm was raised.
+    match !stays && mover.unfence().await {
+        true => Err(failure),
+        false => Err(MigrateFailure::Fenced(Box::new(failure))),
     }
 }
 
 async fn try_to_switch(mover: &mut Mover<'_>) -> Result<Moved, MigrateFailure> {
-    for _ in 0..COMPARED_TIMES_MAX {
-        if let Some(equal) = compare(mover).await?
-            && let Some(moved) = end_when_still(mover, equal).await?
-        {
-            return Ok(moved);
+    for tries_left in (0..COMPARED_TIMES_MAX).rev() {
+        let Some(equal) = compare(mover).await? else { continue };
+        match end_when_still(mover, equal).await {
+            Ok(Some(moved)) => return Ok(moved),
+            Ok(None) => {}
+            // The comparison waits for the source.
+            Err(failure) if failure.may_pass() && tries_left > 0 => {}
+            Err(failure) => return Err(failure),
         }
     }
     Err(MigrateFailure::Moving(COMPARED_TIMES_MAX))
@@ -131,29 +135,38 @@ async fn end_when_still(mover: &mut Mover<'_>, mut equal: Equal) -> Result<Optio
     }
 }
 
+/// What makes a store of the copy; none when the source is not any more what was compared. It may take a minute.
+async fn ending(source: &mut Source, equal: &Equal) -> Result<Option<Ending>, MigrateFailure> {
+    let revision = equal.revision;
+    let leases = source.leases().await?;
+    // The keys of a lease may go later than the lease.
+    if !equal.missing_leases(&leases).is_empty() || source.head().await?.revision != revision {
+        return Ok(None);
+    }
+    let Some((changes, replaced)) = changed(source, revision).await? else { return Ok(None) };
+    let is_still = source.leases().await? == leases && source.head().await?.revision == revision;
+    Ok(is_still.then(|| Ending { revision, leases: leases.into_iter().collect(), changes, replaced }))
+}
+
 /// Makes a store of the copy; none when the source is not any more what was compared.
 async fn end(mover: &mut Mover<'_>, equal: &Equal) -> Result<Option<Moved>, MigrateFailure> {
-    let revision = equal.revision;
-    let leases = mover.source.leases().await?;
-    // The keys of a lease may go later than the lease.
-    if !equal.missing_leases(&leases).is_empty() || mover.source.head().await?.revision != revision {
-        return Ok(None);
-    }
-    let Some((changes, replaced)) = changed(mover, revision).await? else { return Ok(None) };
-    if mover.source.leases().await? != leases || mover.source.head().await?.revision != revision {
-        return Ok(None);
-    }
-    if !mover.revision_limit.admits(changes.iter().map(|change| &change.key)) {
-        return Err(MigrateFailure::LargeRevision(changes.len()));
+    let Some(ending) = mover.stop.or(ending(&mut mover.source, equal)).await? else { return Ok(None) };
+    if !mover.revision_limit.admits(ending.changes.iter().map(|change| &change.key)) {
+        return Err(MigrateFailure::LargeRevision(ending.changes.len()));
     }
     mover.bar.say("switching".to_owned());
-    let moved = Moved { revision, keys: equal.keys, bytes: equal.bytes, leases: leases.len() };
-    let ending = Ending { revision, leases: leases.into_iter().collect(), changes, replaced };
+    let revision = equal.revision;
+    let moved = Moved { revision, keys: equal.keys, bytes: equal.bytes, leases: ending.leases.len() };
     let of_target = MigrateFailure::of_target(mover.place);
     let ready = mover.migration.end(ending).await.map_err(&of_target)?;
-    if mover.source.head().await?.revision != revision {
-        mover.migration = mover.reopened().await?;
-        return Ok(None);
+    match mover.stop.or(mover.source.head()).await {
+        Ok(head) if head.revision == revision => {}
+        // The next run takes back what was written: that reads all of the copy.
+        Err(failure) if !failure.may_pass() => return Err(failure),
+        other => {
+            mover.migration = mover.reopened().await?;
+            return other.map(|_| None);
+        }
     }
     let is_done = match ready.found().await {
         Ok(()) => true,
@@ -233,12 +246,7 @@ async fn follow_deletions(mover: &mut Mover<'_>, equal: &mut Equal) -> Result<bo
     }
     let mut watch = mover.source.watch(equal.revision.next(), true).await?;
     while equal.revision < now {
-        let told = tokio::select! {
-            biased;
-            () = mover.stop.asked() => return Err(MigrateFailure::Stopped),
-            told = watch.next() => told?,
-        };
-        let (known, through) = match told {
+        let (known, through) = match mover.stop.or(watch.next()).await? {
             Told::Changes(known, through) => (known, through),
             Told::Compacted => return Ok(false),
             Told::Nothing => continue,
@@ -265,16 +273,16 @@ async fn follow_deletions(mover: &mut Mover<'_>, equal: &mut Equal) -> Result<bo
 
 /// What the newest revision changed, and the versions before.
 async fn changed(
-    mover: &mut Mover<'_>,
+    source: &mut Source,
     revision: Revision,
 ) -> Result<Option<(Vec<Change>, Vec<Copied>)>, MigrateFailure> {
     if revision == Revision::FIRST {
         return Ok(Some((Vec::new(), Vec::new())));
     }
-    let mut told = mover.source.watch(revision, true).await?.first_revision(revision).await?;
+    let mut told = source.watch(revision, true).await?.first_revision(revision).await?;
     if told.is_none() {
         // An Orlop tells what a compacted revision did, but not what it replaced.
-        told = mover.source.watch(revision, false).await?.first_revision(revision).await?;
+        told = source.watch(revision, false).await?.first_revision(revision).await?;
     }
     let Some(known) = told else { return Ok(None) };
     // A transaction of etcd can change a key twice: the last one counts.

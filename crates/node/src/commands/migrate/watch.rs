@@ -20,6 +20,8 @@ use crate::commands::ask::ALL;
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// And how often in a row at most.
 const ASKED_TIMES_MAX: usize = 120;
+/// So many times it is not asked, but left to itself.
+const SILENCES_MIN: usize = 2;
 
 /// What a watch tells.
 pub(super) enum Told {
@@ -91,10 +93,12 @@ impl Watch {
         let mut asked = 0;
         while asked < ASKED_TIMES_MAX {
             asked += 1;
-            let ask =
-                WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
-            // One that waits to be sent is enough.
-            let _ = self.requests.try_send(ask);
+            // Not at once: before 3.4.31 and 3.5.13 etcd tells of progress while events are still to come (etcd#15220).
+            if asked > SILENCES_MIN {
+                let ask = RequestUnion::ProgressRequest(WatchProgressRequest {});
+                // One that waits to be sent is enough.
+                let _ = self.requests.try_send(WatchRequest { request_union: Some(ask) });
+            }
             while let Ok(response) = tokio::time::timeout(ASK_AGAIN_AFTER, self.message()).await {
                 let response = response?;
                 if response.canceled {

@@ -111,3 +111,30 @@ async fn a_fence_goes_under_whichever_member_has_it_and_one_that_stays_is_told()
         assert_eq!(members.0.lock().unwrap().is_empty(), goes);
     }
 }
+
+/// The answers are those of etcd 3.4.16 and 3.5.16.
+#[tokio::test]
+async fn whether_an_older_etcd_has_users_is_found_out_by_a_login() {
+    let unknown = || Status::unimplemented("unknown method AuthStatus for service etcdserverpb.Auth");
+    let no_name = || Status::invalid_argument("etcdserver: user name is empty");
+    let failed =
+        || Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password");
+    let not_enabled = Status::failed_precondition("etcdserver: authentication is not enabled");
+    for (answers, said) in [
+        ([unknown(), not_enabled], None),
+        ([unknown(), failed()], Some("authentication is enabled")),
+        ([no_name(), failed()], Some("authentication is enabled")),
+        ([no_name(), unknown()], Some("user name is empty")),
+    ] {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let answers = Arc::new(Mutex::new(answers.into_iter()));
+        let in_turn = InterceptorLayer::new(move |_| Err(answers.lock().unwrap().next().unwrap()));
+        let server = Server::builder().layer(in_turn).add_routes(Routes::default());
+        tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        let mut source = Source::over(of(Vec::new()).connect(&url).await.unwrap());
+        let refused = source.has_no_auth().await.err().map(|failure| failure.to_string());
+        assert_eq!(refused.is_some(), said.is_some(), "{refused:?}");
+        assert!(refused.unwrap_or_default().contains(said.unwrap_or_default()), "{said:?}");
+    }
+}

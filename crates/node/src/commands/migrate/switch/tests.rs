@@ -15,7 +15,6 @@ use tonic::transport::Channel;
 use super::*;
 use crate::commands::OperatorCommand;
 use crate::commands::migrate::MigrateArguments;
-use crate::commands::migrate::source::Source;
 use crate::commands::migrate::stop::Stop;
 use crate::commands::store::Founding;
 use crate::config::{self, Command};
@@ -45,6 +44,11 @@ async fn move_to(founding: &Founding, arguments: &MigrateArguments) -> Result<Mo
     let source = Source::connect(&arguments.from).await?;
     let mut mover = Mover::open((&arguments.from, "here"), source, founding, Stop::listen().unwrap()).await?;
     switch(&mut mover, false).await
+}
+
+async fn mover<'a>(founding: &Founding, arguments: &'a MigrateArguments) -> Mover<'a> {
+    let source = Source::connect(&arguments.from).await.unwrap();
+    Mover::open((&arguments.from, "here"), source, founding, Stop::listen().unwrap()).await.unwrap()
 }
 
 /// A server: its URL, and what ends it.
@@ -115,9 +119,7 @@ async fn keys_that_have_outlived_their_leases_are_in_the_way_and_the_leases_are_
     let (from, running) = serve(["--engine=embedded", &format!("--data-dir={}", old.display())]).await;
     let arguments = to_move(&from, &new);
     let founding = in_memory(&arguments).await;
-    let source = Source::connect(&arguments.from).await.unwrap();
-    let stop = Stop::listen().unwrap();
-    let mut mover = Mover::open((&arguments.from, "here"), source, &founding, stop).await.unwrap();
+    let mut mover = mover(&founding, &arguments).await;
     let equal = compare(&mut mover).await.unwrap().unwrap();
     // Other keys go meanwhile, as those of Kubernetes' events do.
     let other = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
@@ -149,9 +151,7 @@ async fn nothing_is_compared_between_two_pieces_of_a_revision() {
     let founding = in_memory(&arguments).await;
     let mut writer = JoinSet::new();
     writer.spawn(write(arguments.from.connect(&from).await.unwrap()));
-    let source = Source::connect(&arguments.from).await.unwrap();
-    let stop = Stop::listen().unwrap();
-    let mut mover = Mover::open((&arguments.from, "here"), source, &founding, stop).await.unwrap();
+    let mut mover = mover(&founding, &arguments).await;
     let written = loop {
         if let Some(written) = writer.try_join_next() {
             break written;
@@ -182,5 +182,36 @@ async fn a_newest_revision_that_tikv_would_not_take_is_refused_until_there_is_an
     assert!(matches!(move_to(&founding, &arguments).await, Err(MigrateFailure::LargeRevision(7))));
     kv.put(PutRequest { key: "any".into(), ..PutRequest::default() }).await.unwrap();
     assert_eq!(move_to(&founding, &arguments).await.unwrap().keys, 1);
+    running.drain().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_asks_to_stop_after_the_comparison_gets_no_store() {
+    let temp = tempfile::tempdir().unwrap();
+    let (from, running) = serve(["--engine=memory", "--name=a"]).await;
+    let arguments = to_move(&from, temp.path());
+    let founding = in_memory(&arguments).await;
+    let mut mover = mover(&founding, &arguments).await;
+    let equal = compare(&mut mover).await.unwrap().unwrap();
+    mover.stop.ask();
+    assert!(matches!(end_when_still(&mut mover, equal).await, Err(MigrateFailure::Stopped)));
+    assert_eq!(move_to(&founding, &arguments).await.unwrap().keys, 0, "it goes on");
+    running.drain().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_that_is_stopped_leaves_the_fence_when_another_one_has_gone_on() {
+    let temp = tempfile::tempdir().unwrap();
+    let (from, running) = serve(["--engine=memory", "--name=a"]).await;
+    let arguments = to_move(&from, temp.path());
+    let founding = in_memory(&arguments).await;
+    let mut first = mover(&founding, &arguments).await;
+    first.run(Until::CaughtUp).await.unwrap();
+    first.stop.ask();
+    assert!(matches!(switch(&mut first, true).await, Err(MigrateFailure::Stopped)));
+    assert!(!first.source.is_fenced().await.unwrap());
+    move_to(&founding, &arguments).await.unwrap();
+    assert!(matches!(switch(&mut first, true).await, Err(MigrateFailure::Fenced(_))));
+    assert!(first.source.is_fenced().await.unwrap());
     running.drain().await.unwrap();
 }
