@@ -112,8 +112,8 @@ func checkDeletions(reports []report.ClientReport, log *RevisionLog) error {
 	return nil
 }
 
-// checkLeases wants no key alive whose lease has ended, and no key deleted by a lease before its time.
-func checkLeases(reports []report.ClientReport, log *RevisionLog) error {
+// checkLeases wants no key alive whose lease has ended.
+func checkLeases(log *RevisionLog) error {
 	alive := map[string]Change{}
 	for revision := int64(2); revision <= log.Last; revision++ {
 		for _, change := range log.Revisions[revision] {
@@ -129,10 +129,11 @@ func checkLeases(reports []report.ClientReport, log *RevisionLog) error {
 			return fmt.Errorf("the key %s is alive, and its lease %x has ended", key, change.Lease)
 		}
 	}
-	return checkTimes(reports, log)
+	return nil
 }
 
-// checkTimes compares the moments at which leases were asked for with those at which their ends were seen first.
+// checkTimes wants no key deleted by a lease before its time: it compares the moments at which leases were asked for with those at
+// which their ends were seen first.
 func checkTimes(reports []report.ClientReport, log *RevisionLog) error {
 	granted, revoked := map[int64]time.Duration{}, map[int64]bool{}
 	for _, client := range reports {

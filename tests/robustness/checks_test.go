@@ -1,6 +1,7 @@
 package robustness
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -123,13 +124,13 @@ func TestAKeyThatOutlivesItsLeaseOrGoesTooEarlyIsFound(t *testing.T) {
 	seenAt := func(at time.Duration) []report.ClientReport {
 		return append(reportOf(granted), eventsOf(at, deletion(3))...)
 	}
-	if err := checkLeases(seenAt(3*time.Second), log); err != nil {
+	if err := errors.Join(checkLeases(log), checkTimes(seenAt(3*time.Second), log)); err != nil {
 		t.Fatal(err)
 	}
-	requireTold(t, checkLeases(seenAt(3*time.Second-1), log), "was deleted at 2.999999999s already")
+	requireTold(t, checkTimes(seenAt(3*time.Second-1), log), "was deleted at 2.999999999s already")
 	alive := strings.Replace(printed, `"kind":"put","key":"Yg=="`, `"kind":"put","key":"Yw=="`, 1)
 	alive = strings.Replace(alive, `"lease":0`, `"lease":7`, 1)
-	requireTold(t, checkLeases(nil, NewRevisionLog().after(t, alive)), "is alive, and its lease 7 has ended")
+	requireTold(t, checkLeases(NewRevisionLog().after(t, alive)), "is alive, and its lease 7 has ended")
 }
 
 func deleteOf(key string, response model.MaybeEtcdResponse) porcupine.Operation {

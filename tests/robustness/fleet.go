@@ -44,6 +44,7 @@ type member struct {
 	name string
 	// cable is how the others reach it.
 	cable *cable
+	clock *clock
 }
 
 // startFleet returns when every server serves and writes partitions of its own.
@@ -59,11 +60,11 @@ func startFleet(t testing.TB, tikv *harness.Tikv, opts ...harness.Option) *fleet
 	for number := range fleetSize {
 		name := string(rune('a' + number))
 		on, peer := harness.On(t, f.tikv, name)
-		cable := layCable(t, peer)
+		cable, clock := layCable(t, peer), newClock(t)
 		flags := harness.Flags("--advertise-peer-urls", "http://"+cable.address, "--initial-partition-splits", fleetSplits,
 			"--watch-progress-notify-interval", progressInterval)
-		store := harness.StartOrlop(t, append([]harness.Option{on, flags}, opts...)...)
-		f.members = append(f.members, &member{Store: store, name: name, cable: cable})
+		store := harness.StartOrlop(t, append([]harness.Option{on, flags, clock.option()}, opts...)...)
+		f.members = append(f.members, &member{Store: store, name: name, cable: cable, clock: clock})
 	}
 	f.awaitSpread()
 	return f

@@ -167,6 +167,40 @@ func jumpTheClock(r *run) {
 	}
 }
 
+// jumpAClock puts the clock of one server ahead, by more than a lease and by an hour: all that it waits for is late at once.
+func jumpAClock(ofLeader bool) func(*run) {
+	return func(r *run) {
+		m, others := r.fleet.leader()
+		if !ofLeader {
+			m = r.one(others)
+		}
+		for _, jump := range []time.Duration{r.between(2*time.Second, 5*time.Second), time.Hour} {
+			m.clock.jump(jump)
+			r.pause(r.between(300*time.Millisecond, time.Second))
+		}
+	}
+}
+
+// stopTheLeadersClock has it stand still for longer than a lease, while the server runs.
+func stopTheLeadersClock(r *run) {
+	leader, _ := r.fleet.leader()
+	length := r.between(3*time.Second, 4*time.Second)
+	leader.clock.standStill(length)
+	r.pause(length)
+}
+
+// freezeTheLeader stops it together with its clock until another one leads and has written, as when a virtual machine is paused: it
+// wakes up, and no time has passed.
+func freezeTheLeader(r *run) {
+	leader, others := r.fleet.leader()
+	since := time.Now()
+	leader.Signal(syscall.SIGSTOP)
+	r.awaitHeir(others)
+	r.pause(r.between(time.Second, 3*time.Second))
+	leader.clock.standStill(time.Since(since))
+	leader.Signal(syscall.SIGCONT)
+}
+
 // moveRegions splits the regions of TiKV among the records and gives the new ones other leaders.
 func moveRegions(r *run) {
 	for range 4 {

@@ -29,6 +29,17 @@ func TestServersOfAFleetSleepForHalfAMinute(t *testing.T) {
 	})
 }
 
+func TestTheClocksOfAFleetJumpAndStandStill(t *testing.T) {
+	play(t, scenario{
+		traffic:        traffic.Kubernetes,
+		fleetOn:        harness.StartTikv(t),
+		options:        []harness.Option{harness.From(harness.OrlopPlantedBin)},
+		strike:         inTurn(jumpAClock(true), jumpAClock(false), stopTheLeadersClock, freezeTheLeader),
+		strikesMin:     4,
+		leasesEndEarly: true,
+	})
+}
+
 func TestAFleetThatIsCutApart(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.KubernetesCreateDelete,

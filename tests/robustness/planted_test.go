@@ -26,25 +26,38 @@ func TestABugThatIsPlantedIsFound(t *testing.T) {
 	}
 	for _, bug := range bugs {
 		t.Run(bug.name, func(t *testing.T) {
-			var err error
-			for tries := 0; err == nil && !t.Failed() && tries < triesMax; tries++ {
-				// In a test of its own, with which its server ends.
-				t.Run(bug.name, func(t *testing.T) {
-					err = try(t, scenario{
-						traffic: traffic.Kubernetes,
-						options: []harness.Option{harness.From(harness.OrlopPlantedBin), harness.Env("PLANTED_BUG=" + bug.name)},
-						strike:  killNowAndThen,
-					})
-				})
-			}
-			for _, told := range bug.told {
-				requireTold(t, err, told)
-			}
-			if found := new(finding); errors.As(err, &found) {
-				if err := os.RemoveAll(found.dir); err != nil {
-					t.Error(err)
-				}
-			}
+			isFound(t, bug.name, bug.told, func(*testing.T) scenario {
+				return scenario{traffic: traffic.Kubernetes, strike: killNowAndThen}
+			})
 		})
+	}
+}
+
+// A leader that wakes up and believes its own clock answers reads with what it knew.
+func TestABugThatIsPlantedInAFleetIsFound(t *testing.T) {
+	isFound(t, "clock-of-its-own", []string{"linearization"}, func(t *testing.T) scenario {
+		return scenario{traffic: traffic.Kubernetes, fleetOn: harness.StartTikv(t), strike: inTurn(freezeTheLeader), strikesMin: 2}
+	})
+}
+
+// isFound plays a scenario with the bug until something is wrong, and wants all of this to be told then.
+func isFound(t *testing.T, bug string, told []string, of func(*testing.T) scenario) {
+	t.Helper()
+	var err error
+	for tries := 0; err == nil && !t.Failed() && tries < triesMax; tries++ {
+		// In a test of its own, with which its servers end.
+		t.Run(bug, func(t *testing.T) {
+			sc := of(t)
+			sc.options = []harness.Option{harness.From(harness.OrlopPlantedBin), harness.Env("PLANTED_BUG=" + bug)}
+			err = try(t, sc)
+		})
+	}
+	for _, part := range told {
+		requireTold(t, err, part)
+	}
+	if found := new(finding); errors.As(err, &found) {
+		if err := os.RemoveAll(found.dir); err != nil {
+			t.Error(err)
+		}
 	}
 }

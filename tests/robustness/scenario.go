@@ -52,6 +52,8 @@ type scenario struct {
 	met string
 	// mayEnd says that the fault can make the process stop itself.
 	mayEnd bool
+	// leasesEndEarly says that the leader's clock jumps ahead: those of clients go by it, as in etcd.
+	leasesEndEarly bool
 }
 
 // run is a scenario that runs.
@@ -264,8 +266,11 @@ func (r *run) awaitExpiry() {
 // check is what etcd's validators do not look at.
 func (r *run) check(reports []report.ClientReport) error {
 	log := r.log
-	return errors.Join(checkPreviousValues(reports), checkAcknowledged(reports, log), checkDeletions(reports, log),
-		checkLeases(reports, log))
+	err := errors.Join(checkPreviousValues(reports), checkAcknowledged(reports, log), checkDeletions(reports, log), checkLeases(log))
+	if r.scenario.leasesEndEarly {
+		return err
+	}
+	return errors.Join(err, checkTimes(reports, log))
 }
 
 // sum says how much was done, and fails the test where something that it stands for was left out.

@@ -246,6 +246,27 @@ async fn it_waits_for_pd_alive_and_not_ready() {
     assert_eq!(get(&channel, "a").await.as_deref(), Some("1"));
 }
 
+/// As when a cluster was deleted and set up again under its names, and the servers were forgotten.
+#[tokio::test(flavor = "multi_thread")]
+async fn another_cluster_at_the_address_of_pd_is_named_and_not_taken_for_the_store() {
+    if Cluster::is_real() {
+        println!("a real cluster is not replaced for a test: not run on ORLOP_TEST_PD");
+        return;
+    }
+    let pd = free_address();
+    let cluster = Cluster::start_at(&pd);
+    let (mut server, channel) = serve(&cluster).await;
+    put(&channel, "a", "1").await.unwrap();
+    let flags = ["--engine=tikv", &cluster.endpoints(), &cluster.prefix()].map(str::to_owned);
+    drop(cluster);
+    let _other = Cluster::start_at(&pd);
+    server.log_line("belongs to another cluster than before");
+    let (read, written) = tokio::join!(try_get(&channel, "a"), put(&channel, "a", "2"));
+    assert!(read.is_err() && written.is_err(), "{read:?} {written:?}");
+    let checked = output(&["check", &flags[0], &flags[1], &flags[2]], &[]);
+    assert!(text(&checked.stderr).contains("no store"), "{}", text(&checked.stderr));
+}
+
 #[tokio::test]
 async fn a_machine_whose_time_is_off_is_told_so_and_loses_nothing_when_pds_clock_jumps() {
     let Some(cluster) = Cluster::with_faults() else { return };

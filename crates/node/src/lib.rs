@@ -12,6 +12,8 @@
 //! [`STOP_TIME_MAX`].
 
 mod app;
+#[cfg(feature = "planted")]
+mod clock_faults;
 mod commands;
 pub mod config;
 pub mod console;

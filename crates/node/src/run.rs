@@ -59,6 +59,8 @@ pub async fn serve(config: &Config) -> Result<(), RunError> {
     log::start(config.log, traces.as_ref());
     raise_open_files();
     let world = World { tracing: traces.as_ref().map(Traces::tracing), ..World::default() };
+    #[cfg(feature = "planted")]
+    let world = World { clock: crate::clock_faults::wrap(world.clock)?, ..world };
     let mut asked_at = None;
     let served = serve_in(&world, config, &mut asked_at).await;
     if let Some(traces) = traces {

@@ -116,6 +116,9 @@ func (c *cluster) intercept(
 			err = status.Errorf(codes.Internal, "%s: %v", info.FullMethod, reason)
 		}
 	}()
+	if err := checkCluster(request); err != nil {
+		return nil, err
+	}
 	method := path.Base(info.FullMethod)
 	rule, met := c.faults.meet(method, request)
 	if !met {

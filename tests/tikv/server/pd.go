@@ -4,14 +4,29 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math/rand/v2"
 
 	"github.com/pingcap/kvproto/pkg/metapb"
 	"github.com/pingcap/kvproto/pkg/pdpb"
 	"github.com/tikv/pd/client/clients/router"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
-// clusterID is the name that PD gives the cluster.
-const clusterID = 7_300_000_000_000_000_001
+// clusterID is the name that PD gives the cluster: each process is another one.
+var clusterID = rand.Uint64() | 1
+
+// checkCluster refuses, as PD does, a request that is meant for another cluster.
+func checkCluster(request any) error {
+	toPD, isToPD := request.(interface{ GetHeader() *pdpb.RequestHeader })
+	if !isToPD {
+		return nil
+	}
+	if meant := toPD.GetHeader().GetClusterId(); meant != 0 && meant != clusterID {
+		return status.Errorf(codes.FailedPrecondition, "mismatch cluster id, need %d but got %d", clusterID, meant)
+	}
+	return nil
+}
 
 // pd answers as the leader of PD.
 type pd struct {
@@ -49,6 +64,9 @@ func (s *pd) Tso(stream pdpb.PD_TsoServer) error {
 			return nil
 		}
 		if err != nil {
+			return err
+		}
+		if err := checkCluster(request); err != nil {
 			return err
 		}
 		if silenced != s.cluster.silenced.Load() {
