@@ -3,7 +3,10 @@ package kube_test
 import (
 	"context"
 	"fmt"
+	"os"
 	"strings"
+
+	"github.com/orlop/orlop/tests/kube/binaries"
 )
 
 // readinessChecksAllPass: the apiserver's own view of its store, as an operator asks for it.
@@ -17,9 +20,13 @@ func readinessChecksAllPass(s *suite) {
 			return allChecksPass(out)
 		})
 	}
+	if os.Getenv(binaries.Given) != "" {
+		s.Logf("of the programs in %s: %s", binaries.Given, s.kubectl("", "version"))
+		return
+	}
 	version := s.kubectl("", "version", "--output=json")
-	if count := strings.Count(version, `"gitVersion": "v1.37.2"`); count != 2 {
-		s.Errorf("client and server should both be v1.37.2: %s", version)
+	if count := strings.Count(version, `"gitVersion": "`+binaries.Version+`"`); count != 2 {
+		s.Errorf("client and server should both be %s: %s", binaries.Version, version)
 	}
 }
 

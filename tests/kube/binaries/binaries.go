@@ -25,6 +25,9 @@ const Version = "v1.37.2"
 // Names lists the programs that Ensure provides.
 var Names = []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"}
 
+// Given names the environment variable that holds a folder with these programs of another release. Then none are built.
+const Given = "ORLOP_TEST_KUBE_DIR"
+
 const stampFile = "stamp"
 
 // Dir is where the programs are kept: <target>/kube, where <target> is ORLOP_TARGET_DIR when that is set
@@ -53,6 +56,9 @@ func ModuleDir(ctx context.Context) (string, error) {
 // Ensure returns the folder that holds every program of Names, building them first when they are missing
 // or were built from something else. A first build takes minutes and writes its progress to log.
 func Ensure(ctx context.Context, log io.Writer) (string, error) {
+	if dir := os.Getenv(Given); dir != "" {
+		return filepath.Abs(dir)
+	}
 	moduleDir, err := ModuleDir(ctx)
 	if err != nil {
 		return "", err
