@@ -41,7 +41,7 @@ pub(crate) struct Options {
     /// Connections, each shared by an equal part of the clients
     #[arg(long, default_value_t = 10)]
     connections: usize,
-    /// Serve and call by TLS, with a certificate at both ends, as kubeadm has it; also between the servers of a fleet
+    /// Serve and call by TLS, with a certificate at both ends, as kubeadm has it (kine asks for none of the client); also between the servers of a fleet
     #[arg(long, conflicts_with = "peers")]
     tls: bool,
     /// Also the size of five million keys (of rows that begin with size-)
