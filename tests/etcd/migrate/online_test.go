@@ -366,6 +366,38 @@ func TestASourceThatIsAwayDuringTheComparisonIsWaitedFor(t *testing.T) {
 	mustEqual(t, "in Orlop", startSwitched(t, dir, told, was).state(), was)
 }
 
+// Behind the comparison come a dozen questions: about leases, the newest revision, and whether that still is the newest.
+func TestASourceThatIsAwayAtAnyQuestionOfTheSwitchIsWaitedFor(t *testing.T) {
+	t.Parallel()
+	etcd := connect(t, harness.StartEtcd(t))
+	etcd.fill(27)
+	was := etcd.state()
+	for skipped := int64(0); ; skipped += 4 {
+		// Counts down from when it has caught up.
+		var left atomic.Int64
+		var wasAway atomic.Bool
+		endpoint, stop := wheneverAsked(t, etcd.store, func() {
+			if left.Add(-1) == 0 {
+				etcd.store.Kill9()
+				etcd.store.Restart()
+				wasAway.Store(true)
+			}
+		})
+		move := startMove(t, &harness.Store{Endpoint: endpoint}, filepath.Join(t.TempDir(), "moved"), "--switch")
+		move.next()
+		left.Store(1 + skipped)
+		told := move.next()
+		stop()
+		if !told.Switched || told.Revision != was.Revision || told.Keys != int64(len(was.KVs)) {
+			t.Fatalf("after %d questions it said %+v", skipped, told)
+		}
+		if !wasAway.Load() {
+			t.Logf("it was done within %d questions", skipped)
+			return
+		}
+	}
+}
+
 // isBehind ends the move, and begins it anew where it had not everything.
 func isBehind(t *testing.T, move *mover, etcd *client, dir string) bool {
 	t.Helper()
