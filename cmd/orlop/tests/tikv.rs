@@ -14,6 +14,9 @@ use authority::Authority;
 use clients::{connect, events_until, free_address, get, http, pause, put, try_get, watch, watched};
 use cluster::Cluster;
 use engine::{Batch, Direction, Engine, KeySpan};
+use engine_tikv::TikvEngine;
+use layout::KeySpace;
+use layout::meta::{FORMAT, Identity};
 use program::{Program, output, text};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -45,17 +48,34 @@ async fn ready(address: &str) {
     }
 }
 
+/// Writes who the store under the cluster's prefix is, whatever was there.
+async fn with_identity(cluster: &Cluster, identity: Identity) -> (TikvEngine, KeySpace) {
+    let value = |flag: String| flag.split_once('=').unwrap().1.to_owned();
+    let engine =
+        TikvEngine::connect(engine_tikv::Config::new(vec![value(cluster.endpoints())])).await.unwrap();
+    let space = KeySpace::new(&value(cluster.prefix())).unwrap();
+    let mut batch = Batch::new();
+    batch.put(space.identity_key(), space.encode_identity(identity));
+    engine.commit(batch).await.unwrap();
+    (engine, space)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_does_not_come_back_to_another_store_than_it_had() {
+    let cluster = Cluster::start();
+    let (mut asleep, _) = serve(&cluster).await;
+    asleep.signal(Signal::STOP);
+    with_identity(&cluster, Identity { format: FORMAT, cluster_id: 0xabc }).await;
+    let _next = serve(&cluster).await;
+    asleep.signal(Signal::CONT);
+    let (code, log) = asleep.wait();
+    assert!(code == Some(1) && log.contains("is expected here, and there is the store abc"), "{log}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_prefix_that_a_newer_format_uses_is_refused_and_left_as_it_is() {
     let cluster = Cluster::start();
-    let value = |flag: String| flag.split_once('=').unwrap().1.to_owned();
-    let config = engine_tikv::Config::new(vec![value(cluster.endpoints())]);
-    let engine = engine_tikv::TikvEngine::connect(config).await.unwrap();
-    let space = layout::KeySpace::new(&value(cluster.prefix())).unwrap();
-    let identity = space.encode_identity(layout::meta::Identity { format: 4_000_000, cluster_id: 7 });
-    let mut batch = Batch::new();
-    batch.put(space.identity_key(), identity);
-    engine.commit(batch).await.unwrap();
+    let (engine, space) = with_identity(&cluster, Identity { format: 4_000_000, cluster_id: 7 }).await;
     let arguments = [FREE_PORT, FREE_PEER_PORT, "--engine=tikv", &cluster.endpoints(), &cluster.prefix()];
     let (code, log) = Program::start(&arguments).wait();
     assert!(code == Some(1) && log.contains("format 4000000") && log.contains("use a newer orlop"), "{log}");

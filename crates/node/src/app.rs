@@ -195,6 +195,11 @@ impl App {
         &self.advertised
     }
 
+    /// Which store it is.
+    pub fn cluster_id(&self) -> u64 {
+        self.store.cluster_id
+    }
+
     /// How many keys there were when it was built.
     pub fn key_count(&self) -> usize {
         self.key_count
@@ -331,6 +336,7 @@ async fn open_store(
             }
         },
         partitions: config.partitions.clone(),
+        cluster_id: config.cluster_id,
         ..Settings::new(config.key_space.clone())
     };
     let doors = open_to_clients(listeners);

@@ -55,6 +55,8 @@ pub struct Config {
     pub leader_lease: Duration,
     /// The prefix of all records in the engine.
     pub key_space: KeySpace,
+    /// The store that has to be there; none where any is taken, or one is founded.
+    pub cluster_id: Option<u64>,
     /// How the keys of a store that is founded are split.
     pub partitions: PartitionMap,
     /// Whether servers that do not lead own partitions too.

@@ -50,6 +50,12 @@ pub enum EngineError {
         /// The directory.
         dir: PathBuf,
     },
+    /// A certain store is asked for, and there is none.
+    #[error("--cluster-id names a store, and there is none in the data directory {}: is its disk mounted?", .dir.display())]
+    Absent {
+        /// The directory.
+        dir: PathBuf,
+    },
     /// The directory cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -91,6 +97,12 @@ pub(crate) async fn open_engine(
             Err(EngineError::NotBuilt)
         }
         EngineKind::Memory => Ok(Arc::new(MemoryEngine::new())),
+        // Before any file is made: they would be in the way of a mount, or of a restore.
+        EngineKind::Embedded
+            if config.cluster_id.is_some() && matches!(has_engine(&config.data_dir), Ok(false)) =>
+        {
+            Err(EngineError::Absent { dir: config.data_dir.clone() })
+        }
         EngineKind::Embedded => {
             let settings = engine_embedded::Config {
                 quota_bytes: Some(config.quota_backend_bytes).filter(|quota| *quota > 0),
@@ -149,5 +161,9 @@ async fn open_embedded(settings: engine_embedded::Config) -> Result<Arc<dyn Engi
 
 /// Whether an etcd keeps its data in a directory, and no Orlop does.
 fn is_of_etcd(dir: &Path) -> io::Result<bool> {
-    Ok(dir.join("member").try_exists()? && !dir.join("FORMAT").try_exists()?)
+    Ok(dir.join("member").try_exists()? && !has_engine(dir)?)
+}
+
+fn has_engine(dir: &Path) -> io::Result<bool> {
+    dir.join("FORMAT").try_exists()
 }

@@ -75,18 +75,19 @@ pub async fn serve(config: &Config) -> Result<(), RunError> {
 /// Notes in `asked_at` when it was asked to stop.
 async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration>) -> Result<(), RunError> {
     let mut signals = Signals::listen()?;
-    let config = &with_name(config, world.random.as_ref());
-    let sockets = Sockets::bind(config).await.map_err(|error| Box::new(error.into()))?;
-    let mut comeback = Comeback::new(config);
+    let mut config = with_name(config, world.random.as_ref());
+    let sockets = Sockets::bind(&config).await.map_err(|error| Box::new(error.into()))?;
+    let mut comeback = Comeback::new(&config);
     loop {
         let begun = world.clock.now();
-        let building = build(&sockets, config, world, &comeback);
         let app = tokio::select! {
-            app = building => app.map_err(Box::new)?,
+            app = build(&sockets, &config, world, &comeback) => app.map_err(Box::new)?,
             signal = signals.next() => return stop_early(signal),
         };
         if comeback.is_first() {
-            console::greet(config, &app);
+            console::greet(&config, &app);
+            // Its clients are those of this store: it never comes back to another one.
+            config.cluster_id = Some(app.cluster_id());
         }
         let running = app.start();
         tokio::select! {

@@ -160,6 +160,38 @@ async fn a_newer_format_is_refused_by_name() {
     assert!(refused.contains("format 4000000") && refused.contains("use a newer orlop"), "{refused}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn who_names_a_store_gets_no_other_one_and_no_empty_one() {
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, unmounted) = (temp.path().join("data"), temp.path().join("unmounted"));
+    let first = App::build(&embedded(&dir), World::default()).await.unwrap();
+    let id = first.cluster_id();
+    first.start().drain().await.unwrap();
+    let naming = |id: u64, dir: &Path, prefix: &str| {
+        config(&[
+            &format!("--cluster-id={id:x}"),
+            &format!("--data-dir={}", dir.display()),
+            &format!("--key-prefix={prefix}"),
+        ])
+    };
+    for (config, said) in [
+        (naming(id, &unmounted, ""), "is its disk mounted?".to_owned()),
+        (naming(id, &dir, "typo/"), format!("{id:x} is expected here, and there is no store")),
+        // Once more: the first try has founded none.
+        (naming(id, &dir, "typo/"), "there is no store".to_owned()),
+        (naming(id ^ 1, &dir, ""), format!("there is the store {id:x}")),
+    ] {
+        let refusal = async || match App::build(&config, World::default()).await.err().unwrap().to_string() {
+            busy if busy.contains("is in use") => Err(busy),
+            refused => Ok(refused),
+        };
+        let refused = once_free(refusal).await;
+        assert!(refused.contains(&said), "{refused}");
+    }
+    assert!(!unmounted.exists());
+    start(&naming(id, &dir, "")).await.0.drain().await.unwrap();
+}
+
 /// Writes what a later version would have written in the place of the store's identity.
 async fn write_newer_format(dir: &Path) {
     let open = async || engine_embedded::EmbeddedEngine::open(engine_embedded::Config::new(dir));

@@ -52,6 +52,8 @@ pub struct Settings {
     pub batch: BatchLimits,
     /// The partitions of a store that is founded. One that is there keeps its own.
     pub partitions: PartitionMap,
+    /// The store that has to be there, if that is known: no other one is opened then, and none is founded.
+    pub cluster_id: Option<u64>,
 }
 
 impl Settings {
@@ -64,6 +66,7 @@ impl Settings {
             leader_lease: None,
             batch: BatchLimits::default(),
             partitions: PartitionMap::default(),
+            cluster_id: None,
         }
     }
 }
@@ -105,6 +108,18 @@ pub enum OpenFailure {
          What `orlop migrate` has begun it goes on with"
     )]
     Unfinished,
+    /// It is not the one that [`Settings::cluster_id`] names.
+    #[error(
+        "the store with the cluster id {expected:x} is expected here, and there is {}. Is this the right place, and the right \
+         --key-prefix? A store that was restored or imported has another id",
+        .found.map_or("no store".to_owned(), |found| format!("the store {found:x}"))
+    )]
+    OtherStore {
+        /// The one that was asked for.
+        expected: u64,
+        /// The one that is there.
+        found: Option<u64>,
+    },
     /// Others keep taking its partitions over.
     #[error("another process keeps taking over partition {0}: does a second orlop use this store?")]
     Contended(u32),
@@ -392,8 +407,13 @@ impl Opening {
     /// one batch, so that of two founders one finds the other's.
     async fn identity(&self) -> Result<Identity, OpenFailure> {
         let space = &self.settings.space;
-        if let Some(identity) = self.read_identity().await? {
-            return check_format(identity);
+        let there = self.read_identity().await?.map(check_format).transpose()?;
+        let found = there.map(|identity| identity.cluster_id);
+        if let Some(expected) = self.settings.cluster_id.filter(|expected| found != Some(*expected)) {
+            return Err(OpenFailure::OtherStore { expected, found });
+        }
+        if let Some(identity) = there {
+            return Ok(identity);
         }
         let cluster_id = self.world.random.next_u64().max(1);
         let mut batch = Batch::new();

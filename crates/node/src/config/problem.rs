@@ -73,7 +73,7 @@ const NOT_HERE: [(&str, &str); 7] = [
     ("auto-tls", OWN_CERTIFICATES),
     ("initial-advertise-peer-urls", PEERS),
     ("initial-cluster", ALONE),
-    ("initial-cluster-state", ALONE),
+    ("initial-cluster-state", "with --cluster-id a server founds no store; otherwise leave it out"),
     ("initial-cluster-token", ALONE),
     ("auto-compaction-mode", COMPACTION),
     ("auto-compaction-retention", COMPACTION),

@@ -216,6 +216,7 @@ fn unset() -> Config {
         tikv: TikvConfig::default(),
         leader_lease: Duration::ZERO,
         key_space: KeySpace::new("").expect("an empty prefix is allowed"),
+        cluster_id: None,
         partitions: PartitionMap::default(),
         spreads_partitions: true,
         split_above: SplitAbove { writes_per_sec: 0, keys: 0 },

@@ -481,6 +481,17 @@ pub(crate) static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "cluster-id",
+        value: "HEX",
+        default: "",
+        family: Family::Own,
+        summary: "Serve only the store with this id, and never found an empty one",
+        detail: "Without it a server founds a store where it finds none: on a disk that is not mounted, under a mistyped \
+                 `--key-prefix`, on another TiKV. Kubernetes would take that for a cluster without objects. The id is in the \
+                 log with `store loaded`, and on `/debug/state`. A store that was restored or imported has a new one.",
+        set: |config, value| values::cluster_id(value).map(|id| config.cluster_id = id),
+    },
+    Setting {
         name: "initial-partition-splits",
         value: "KEYS",
         default: "",

@@ -182,6 +182,7 @@ fn every_setting_can_be_given_in_all_three_ways() {
         ("tls-max-version", "TLS1.2"),
         ("cipher-suites", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256"),
         ("key-prefix", "/one/"),
+        ("cluster-id", "cdf818194e3a8c32"),
         ("initial-partition-splits", "/a,/b"),
         ("partition-owners", "leader"),
         ("partition-split-writes", "4"),
@@ -329,6 +330,10 @@ fn wrong_values_are_refused_with_what_was_expected() {
         (
             "--initial-partition-splits=/b,/a",
             "--initial-partition-splits: \"/b,/a\": split keys must ascend: b\"/b\" does not come before b\"/a\"",
+        ),
+        (
+            "--cluster-id=14841639068965178418",
+            "--cluster-id: \"14841639068965178418\": expected at most 16 hexadecimal digits, as the log has them with `store loaded`",
         ),
         ("--key-prefix=ä", "--key-prefix: \"ä\": expected at most 64 printable ASCII characters"),
         (

@@ -119,6 +119,14 @@ const KUBERNETES_SPLITS: [&str; 8] = [
     "/registry/pods0",
 ];
 
+/// A cluster id as etcd logs it, or nothing.
+pub(crate) fn cluster_id(value: &str) -> Result<Option<u64>, String> {
+    let id = (!value.is_empty()).then(|| u64::from_str_radix(value, 16)).transpose();
+    id.map_err(|_| {
+        "expected at most 16 hexadecimal digits, as the log has them with `store loaded`".to_owned()
+    })
+}
+
 /// Keys to split before, or the word for those of Kubernetes.
 pub(crate) fn partitions(value: &str) -> Result<PartitionMap, String> {
     let splits = match value {

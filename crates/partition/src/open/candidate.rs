@@ -72,7 +72,14 @@ impl Opening {
     pub(super) fn assemble(self, identity: Identity, loaded: Loaded) -> (Store, Candidate) {
         let Settings { space, history_bytes_max, cache_bytes_max, batch, .. } = self.settings.clone();
         let Loaded { map, positions, index, attachments, revision, tables, compacted } = loaded;
-        info!(keys = index.len(), revision = revision.get(), partitions = map.count(), "store loaded");
+        let cluster_id = format!("{:x}", identity.cluster_id);
+        info!(
+            keys = index.len(),
+            revision = revision.get(),
+            partitions = map.count(),
+            cluster_id,
+            "store loaded"
+        );
         let system_state = Arc::new(SystemState::new(tables, compacted));
         let state = State { index, attachments, history: History::new(revision, history_bytes_max) };
         let engine = self.world.engine.clone();
