@@ -366,7 +366,7 @@ func TestASourceThatIsAwayDuringTheComparisonIsWaitedFor(t *testing.T) {
 	mustEqual(t, "in Orlop", startSwitched(t, dir, told, was).state(), was)
 }
 
-// Behind the comparison come a dozen questions: about leases, the newest revision, and whether that still is the newest.
+// Before the comparison comes the fence, and behind it a dozen questions: about leases, the newest revision, and whether that still is the newest.
 func TestASourceThatIsAwayAtAnyQuestionOfTheSwitchIsWaitedFor(t *testing.T) {
 	t.Parallel()
 	etcd := connect(t, harness.StartEtcd(t))
@@ -383,13 +383,16 @@ func TestASourceThatIsAwayAtAnyQuestionOfTheSwitchIsWaitedFor(t *testing.T) {
 				wasAway.Store(true)
 			}
 		})
-		move := startMove(t, &harness.Store{Endpoint: endpoint}, filepath.Join(t.TempDir(), "moved"), "--switch")
+		move := startMove(t, &harness.Store{Endpoint: endpoint}, filepath.Join(t.TempDir(), "moved"), "--switch", "--fence")
 		move.next()
 		left.Store(1 + skipped)
 		told := move.next()
 		stop()
 		if !told.Switched || told.Revision != was.Revision || told.Keys != int64(len(was.KVs)) {
 			t.Fatalf("after %d questions it said %+v", skipped, told)
+		}
+		if said := etcdctl(t, etcd.store, "alarm", "disarm"); !strings.Contains(said, "NOSPACE") {
+			t.Fatalf("after %d questions it has switched without a fence", skipped)
 		}
 		if !wasAway.Load() {
 			t.Logf("it was done within %d questions", skipped)

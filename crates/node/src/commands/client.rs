@@ -8,7 +8,7 @@ use thiserror::Error;
 use tonic::Status;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-/// How long one endpoint may take to answer.
+/// How long one endpoint may take to answer, at first and when it is asked whether it is still there.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// A connection that is silent is asked so often whether anybody is there; etcd's server takes no more than that.
 const KEEPALIVE: Duration = Duration::from_secs(15);
@@ -108,7 +108,10 @@ impl Servers<'_> {
         let wrong = |reason: String| ClientFailure::Endpoint { flag, endpoint: given.to_owned(), reason };
         let url = if given.contains("://") { given.to_owned() } else { format!("http://{given}") };
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| wrong(with_causes(&error)))?;
-        let endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE).tcp_nodelay(true);
+        let endpoint = endpoint
+            .http2_keep_alive_interval(KEEPALIVE)
+            .keep_alive_timeout(CONNECT_TIME_MAX)
+            .tcp_nodelay(true);
         if !url.starts_with("https://") {
             return Ok(endpoint);
         }

@@ -11,7 +11,7 @@ use partition::{Arrival, Migration, Page};
 use tokio::time::MissedTickBehavior;
 
 use super::failure::MigrateFailure;
-use super::source::{Head, Source};
+use super::source::{Head, Source, soon};
 use super::watch::{Told, Watch};
 use super::{SourceArguments, stop::Stop};
 use crate::commands::bar::Bar;
@@ -184,13 +184,20 @@ impl<'a> Mover<'a> {
 
     /// The first keys from `start` on as they were at a revision. A source that does not answer for a while is waited for.
     pub(super) async fn page_at(&mut self, start: &[u8], at: Revision) -> Result<Page, MigrateFailure> {
+        self.patiently(async |mover| mover.stop.or(mover.source.page(start, Some(at))).await).await
+    }
+
+    /// Asks the source for what can be asked twice, until it answers or has not for long.
+    pub(super) async fn patiently<T>(
+        &mut self,
+        ask: impl AsyncFn(&mut Self) -> Result<T, MigrateFailure>,
+    ) -> Result<T, MigrateFailure> {
         let mut tries = 0;
         loop {
-            let read = self.stop.or(self.source.page(start, Some(at))).await;
             tries += 1;
-            match read {
+            match ask(self).await {
                 Err(failure) if failure.may_pass() => self.wait_for_source(failure, tries).await?,
-                read => return read,
+                answered => return answered,
             }
         }
     }
@@ -265,7 +272,8 @@ impl<'a> Mover<'a> {
     /// Clears the source's alarm, through another member if this one does not answer; false when it is still raised.
     pub(super) async fn unfence(&mut self) -> bool {
         let anew = async { Source::connect(self.arguments).await?.unfence().await };
-        match self.source.unfence().await {
+        self.bar.say("clearing the source's alarm".to_owned());
+        match soon(self.source.unfence()).await {
             Ok(is_cleared) => is_cleared,
             Err(_) => anew.await.unwrap_or(false),
         }

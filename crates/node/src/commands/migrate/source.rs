@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use layout::meta::Moving;
@@ -28,6 +29,18 @@ mod window;
 
 /// The largest answer that is taken: far above the largest value that a server has, or a piece of a revision.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
+
+/// A member that takes longer for what is cheap is passed over for another one: etcd itself gives a request up after 7 s.
+const CHEAP_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// What a member answers to something cheap, unless it hangs.
+pub(super) async fn soon<T>(
+    asked: impl Future<Output = Result<T, MigrateFailure>>,
+) -> Result<T, MigrateFailure> {
+    tokio::time::timeout(CHEAP_TIME_MAX, asked)
+        .await
+        .unwrap_or(Err(MigrateFailure::Silent(CHEAP_TIME_MAX.as_secs())))
+}
 
 /// Where a source stands.
 #[derive(Clone, Copy)]
@@ -77,7 +90,7 @@ impl Source {
                 }
                 Err(failure) => return Err(failure.into()),
             };
-            match source.head().await {
+            match soon(source.head()).await {
                 Err(failure) if failure.may_pass() => reasons.push(format!("{endpoint}: {failure}")),
                 // What else is wrong shows again, and may have better words then.
                 Ok(_) | Err(_) => return Ok(source),

@@ -75,8 +75,12 @@ fn bytes_of(version: &Copied) -> u64 {
 /// Compares both until they are equal and the source stays as it is, and makes a store of the copy.
 pub(super) async fn switch(mover: &mut Mover<'_>, fence: bool) -> Result<Moved, MigrateFailure> {
     // By somebody else, or by a run of this command that was killed.
-    let was_fenced = fence && mover.source.is_fenced().await?;
-    let fenced = if fence && !was_fenced { mover.source.fence().await } else { Ok(()) };
+    let was_fenced = fence && mover.patiently(async |mover| mover.source.is_fenced().await).await?;
+    let fenced = if fence && !was_fenced {
+        mover.patiently(async |mover| mover.source.fence().await).await
+    } else {
+        Ok(())
+    };
     let switched = match fenced {
         Ok(()) => try_to_switch(mover).await,
         Err(failure) => Err(failure),
