@@ -104,7 +104,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 data:
   permissions.toml: |
-    [kube-apiserver]
+    [kube-apiserver-etcd-client]
     read = ["/registry/", "compact_rev_key"]
     write = ["/registry/", "compact_rev_key"]
     admin = true

@@ -239,7 +239,7 @@ impl Forwarding<'_> {
         let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
         let Some(room) = self.within(late, self.peers.room.take(&connection.shared.share, body.len())).await
         else {
-            warn!(server = connection.peer.name, "a call was not sent: too many wait for another server");
+            self.tell_of_lateness(head, connection, "a call was not sent: too many wait for another server");
             return Err(EtcdError::Unhealthy.into());
         };
         let together = brings_little && goes_together(head, body);
@@ -250,7 +250,7 @@ impl Forwarding<'_> {
             false => match self.within(late, sending).await {
                 Some(sent) => sent,
                 None => {
-                    warn!(server = connection.peer.name, "another server has not answered in time");
+                    self.tell_of_lateness(head, connection, "another server has not answered in time");
                     return Err(EtcdError::Timeout.into());
                 }
             },
@@ -272,6 +272,15 @@ impl Forwarding<'_> {
                 warn!(server = connection.peer.name, error, "the outcome of a forwarded call is unknown");
                 Err(EtcdError::Timeout.into())
             }
+        }
+    }
+
+    /// Logs that a call was given up. That says nothing of the other server where the client has allowed little time, and it
+    /// could fill the log so.
+    fn tell_of_lateness(&self, head: &Parts, connection: &Connection, what: &str) {
+        match time_limit(&head.headers).is_some_and(|limit| limit < self.request_timeout) {
+            true => debug!(server = connection.peer.name, "{what}"),
+            false => warn!(server = connection.peer.name, "{what}"),
         }
     }
 

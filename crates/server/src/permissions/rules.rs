@@ -1,17 +1,26 @@
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use model::{Key, KeyRange, RangeEnd, prefix_end};
+use parking_lot::Mutex;
 use toml::{Table, Value};
+use tracing::warn;
 
 use super::access::Access;
 
 /// The entry of everybody who has none of their own.
 const EVERYBODY: &str = "*";
 
+/// The log names so many clients without an entry, each once, until the file changes.
+const STRANGERS_NAMED_MAX: usize = 64;
+
 /// What clients may do.
 #[derive(Debug, Default)]
-pub(super) struct Rules(HashMap<String, Arc<Rights>>);
+pub(super) struct Rules {
+    entries: HashMap<String, Arc<Rights>>,
+    /// Those without one that the log has named.
+    strangers: Mutex<HashSet<String>>,
+}
 
 /// What one client may do.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -37,16 +46,26 @@ impl Rules {
             Value::Table(entry) => Ok((name.clone(), Arc::new(rights(&name, entry)?))),
             _ => Err(format!("{name}: expected a table, [\"a client's name\"]")),
         });
-        Ok(Rules(rights.collect::<Result<_, String>>()?))
+        Ok(Rules { entries: rights.collect::<Result<_, String>>()?, ..Rules::default() })
     }
 
     /// What a client may do: as its own entry says, or that of everybody.
     pub(super) fn of(&self, name: Option<&str>) -> Access {
-        let own = name.filter(|name| *name != EVERYBODY).and_then(|name| self.0.get(name));
-        match own.or_else(|| self.0.get(EVERYBODY)) {
+        let own = name.filter(|name| *name != EVERYBODY).and_then(|name| self.entries.get(name));
+        match own.or_else(|| self.entries.get(EVERYBODY)) {
             Some(rights) => Access::Rights(rights.clone()),
-            None => Access::Nothing,
+            None => {
+                if self.is_new_stranger(name.unwrap_or_default()) {
+                    warn!(common_name = ?name, "a client has no entry in the permissions, and may do nothing");
+                }
+                Access::Nothing
+            }
         }
+    }
+
+    fn is_new_stranger(&self, name: &str) -> bool {
+        let mut named = self.strangers.lock();
+        named.len() < STRANGERS_NAMED_MAX && !named.contains(name) && named.insert(name.to_owned())
     }
 }
 
@@ -236,5 +255,16 @@ mod tests {
         }
         assert!(Keys::default().hold_all(|_| None));
         assert!(Keys::of(&[""]).hold_all(|_| Key::new("any").ok()));
+    }
+
+    #[test]
+    fn clients_without_an_entry_are_named_once_and_only_so_many() {
+        let rules = Rules::parse("[known]").unwrap();
+        rules.of(Some("known"));
+        rules.of(Some("stranger"));
+        assert_eq!(*rules.strangers.lock(), HashSet::from(["stranger".to_owned()]));
+        assert!(!rules.is_new_stranger("stranger"));
+        let named = (0..1000).filter(|number| rules.is_new_stranger(&number.to_string())).count();
+        assert_eq!(named, STRANGERS_NAMED_MAX - 1);
     }
 }

@@ -11,7 +11,7 @@ tls:
   peer: {enabled: true, secretName: peers}
   tikv: {enabled: true, secretName: tikv}
 permissions: |
-  [kube-apiserver]
+  [kube-apiserver-etcd-client]
   read = ["/registry/", "compact_rev_key"]
   write = ["/registry/", "compact_rev_key"]
   admin = true
