@@ -367,12 +367,13 @@ func TestASourceThatIsAwayDuringTheComparisonIsWaitedFor(t *testing.T) {
 }
 
 // Before the comparison comes the fence, and behind it a dozen questions: about leases, the newest revision, and whether that still is the newest.
+// The source goes at every fourth piece that is sent to it, in a switch of its own.
 func TestASourceThatIsAwayAtAnyQuestionOfTheSwitchIsWaitedFor(t *testing.T) {
 	t.Parallel()
 	etcd := connect(t, harness.StartEtcd(t))
 	etcd.fill(27)
 	was := etcd.state()
-	for skipped := int64(0); ; skipped += 4 {
+	for skipped := int64(0); ; {
 		// Counts down from when it has caught up.
 		var left atomic.Int64
 		var wasAway atomic.Bool
@@ -394,7 +395,10 @@ func TestASourceThatIsAwayAtAnyQuestionOfTheSwitchIsWaitedFor(t *testing.T) {
 		if said := etcdctl(t, etcd.store, "alarm", "disarm"); !strings.Contains(said, "NOSPACE") {
 			t.Fatalf("after %d questions it has switched without a fence", skipped)
 		}
-		if !wasAway.Load() {
+		// Where it was done before the first count, this test was too slow, and tries again.
+		if wasAway.Load() {
+			skipped += 4
+		} else if skipped > 0 {
 			t.Logf("it was done within %d questions", skipped)
 			return
 		}

@@ -271,7 +271,7 @@ impl<'a> Mover<'a> {
 
     /// Clears the source's alarm, through another member if this one does not answer; false when it is still raised.
     pub(super) async fn unfence(&mut self) -> bool {
-        let anew = async { Source::connect(self.arguments).await?.unfence().await };
+        let anew = async { soon(Source::connect(self.arguments).await?.unfence()).await };
         self.bar.say("clearing the source's alarm".to_owned());
         match soon(self.source.unfence()).await {
             Ok(is_cleared) => is_cleared,
