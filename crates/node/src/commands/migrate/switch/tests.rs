@@ -40,15 +40,13 @@ fn read(line: &[&str]) -> Command {
     config::read(&Line(line.iter().map(|word| (*word).to_owned()).collect())).unwrap()
 }
 
-async fn move_to(founding: &Founding, arguments: &MigrateArguments) -> Result<Moved, MigrateFailure> {
+async fn open<'a>(founding: &Founding, arguments: &'a MigrateArguments) -> Result<Mover<'a>, MigrateFailure> {
     let source = Source::connect(&arguments.from).await?;
-    let mut mover = Mover::open((&arguments.from, "here"), source, founding, Stop::listen().unwrap()).await?;
-    switch(&mut mover, false).await
+    Mover::open((&arguments.from, "here"), source, founding, Stop::listen().unwrap()).await
 }
 
-async fn mover<'a>(founding: &Founding, arguments: &'a MigrateArguments) -> Mover<'a> {
-    let source = Source::connect(&arguments.from).await.unwrap();
-    Mover::open((&arguments.from, "here"), source, founding, Stop::listen().unwrap()).await.unwrap()
+async fn move_to(founding: &Founding, arguments: &MigrateArguments) -> Result<Moved, MigrateFailure> {
+    switch(&mut open(founding, arguments).await?, false).await
 }
 
 /// A server: its URL, and what ends it.
@@ -119,7 +117,7 @@ async fn keys_that_have_outlived_their_leases_are_in_the_way_and_the_leases_are_
     let (from, running) = serve(["--engine=embedded", &format!("--data-dir={}", old.display())]).await;
     let arguments = to_move(&from, &new);
     let founding = in_memory(&arguments).await;
-    let mut mover = mover(&founding, &arguments).await;
+    let mut mover = open(&founding, &arguments).await.unwrap();
     let equal = compare(&mut mover).await.unwrap().unwrap();
     // Other keys go meanwhile, as those of Kubernetes' events do.
     let other = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
@@ -151,7 +149,7 @@ async fn nothing_is_compared_between_two_pieces_of_a_revision() {
     let founding = in_memory(&arguments).await;
     let mut writer = JoinSet::new();
     writer.spawn(write(arguments.from.connect(&from).await.unwrap()));
-    let mut mover = mover(&founding, &arguments).await;
+    let mut mover = open(&founding, &arguments).await.unwrap();
     let written = loop {
         if let Some(written) = writer.try_join_next() {
             break written;
@@ -191,7 +189,7 @@ async fn who_asks_to_stop_after_the_comparison_gets_no_store() {
     let (from, running) = serve(["--engine=memory", "--name=a"]).await;
     let arguments = to_move(&from, temp.path());
     let founding = in_memory(&arguments).await;
-    let mut mover = mover(&founding, &arguments).await;
+    let mut mover = open(&founding, &arguments).await.unwrap();
     let equal = compare(&mut mover).await.unwrap().unwrap();
     mover.stop.ask();
     assert!(matches!(end_when_still(&mut mover, equal).await, Err(MigrateFailure::Stopped)));
@@ -205,7 +203,7 @@ async fn a_run_that_is_stopped_leaves_the_fence_when_another_one_has_gone_on() {
     let (from, running) = serve(["--engine=memory", "--name=a"]).await;
     let arguments = to_move(&from, temp.path());
     let founding = in_memory(&arguments).await;
-    let mut first = mover(&founding, &arguments).await;
+    let mut first = open(&founding, &arguments).await.unwrap();
     first.run(Until::CaughtUp).await.unwrap();
     first.stop.ask();
     assert!(matches!(switch(&mut first, true).await, Err(MigrateFailure::Stopped)));
