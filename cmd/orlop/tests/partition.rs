@@ -104,6 +104,11 @@ async fn what_cannot_be_done_is_refused_with_the_reason() {
     succeeded(&partition(&address, &["split", "/m"]));
     let again = failed(&partition(&address, &["split", "/m"]));
     assert!(again.contains("a partition begins with b\"/m\" already"), "{again}");
+    let long = "k".repeat(1025);
+    let refused = partition(&address, &["split", &long]);
+    assert!(text(&refused.stderr).contains("a split key of 1025 bytes is too long"), "{refused:?}");
+    let refused = output(&[&format!("--initial-partition-splits={long}")], &[]);
+    assert!(text(&refused.stderr).contains("a split key of 1025 bytes is too long"), "{refused:?}");
     let nobody = failed(&partition(&address, &["move", "1", "elsewhere"]));
     assert!(nobody.contains("no server that can own partitions is called \"elsewhere\""), "{nobody}");
     let nothing = failed(&partition(&address, &["move", "7", "elsewhere"]));

@@ -36,6 +36,8 @@ struct Partition {
 /// A cluster has at most so many partitions of user keys: a batch over all of them is one engine batch, and every process
 /// follows every log.
 pub const PARTITIONS_MAX: usize = 1024;
+/// A split key has at most so many bytes: all of them are one record, which each split writes and every process reads.
+pub const SPLIT_KEY_BYTES_MAX: usize = 1024;
 
 /// Why keys cannot be split like this.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,9 +48,17 @@ pub enum BadSplits {
     /// Too many.
     #[error("{0} split keys are too many: there may be {max} partitions", max = PARTITIONS_MAX)]
     Number(usize),
+    /// A key of so many bytes is too long.
+    #[error("a split key of {0} bytes is too long: it may have {max}; its beginning will do", max = SPLIT_KEY_BYTES_MAX)]
+    Length(usize),
     /// A partition begins there already.
     #[error("a partition begins with {:?} already", .0.bytes())]
     There(Key),
+}
+
+fn check_length(key: &Key) -> Result<(), BadSplits> {
+    let len = key.as_slice().len();
+    if len > SPLIT_KEY_BYTES_MAX { Err(BadSplits::Length(len)) } else { Ok(()) }
 }
 
 impl Default for PartitionMap {
@@ -71,6 +81,7 @@ impl PartitionMap {
         if splits.len() >= PARTITIONS_MAX {
             return Err(BadSplits::Number(splits.len()));
         }
+        splits.iter().try_for_each(check_length)?;
         let pairs = splits.iter().zip(splits.iter().skip(1));
         for (key, next) in pairs {
             if key >= next {
@@ -89,6 +100,7 @@ impl PartitionMap {
         if count >= PARTITIONS_MAX {
             return Err(BadSplits::Number(count));
         }
+        check_length(key)?;
         let position = self.position(key.as_slice());
         let Some(parent) = self.partitions.get(position).filter(|parent| parent.start != key.bytes()) else {
             return Err(BadSplits::There(key.clone()));

@@ -121,7 +121,7 @@ fn status_of(failure: SplitFailure) -> Status {
     match failure {
         SplitFailure::Bad(BadSplits::There(_)) => Status::already_exists(text),
         SplitFailure::Bad(BadSplits::Number(_)) => Status::resource_exhausted(text),
-        SplitFailure::Bad(BadSplits::Order(..)) => Status::invalid_argument(text),
+        SplitFailure::Bad(BadSplits::Order(..) | BadSplits::Length(_)) => Status::invalid_argument(text),
         SplitFailure::NotLeading | SplitFailure::Unavailable(_) | SplitFailure::Undetermined(_) => {
             Status::unavailable(text)
         }

@@ -1,6 +1,7 @@
 //! Where to split a partition.
 
 use bytes::Bytes;
+use layout::map::SPLIT_KEY_BYTES_MAX;
 use model::Key;
 
 /// Each side gets at least one in so many of the changes or keys, or the split would help little.
@@ -26,19 +27,21 @@ pub(super) fn border(mut keys: Vec<Bytes>) -> Option<Key> {
     let is_fair = |below: usize| below.min(count - below) * SHARE_MIN_ONE_IN >= count;
     let neighbours = keys.iter().zip(keys.iter().skip(1)).zip(1..);
     let borders = neighbours.filter(|((lower, upper), below)| lower != upper && is_fair(*below));
-    let ranked = borders.map(|((lower, upper), below)| {
-        let border = highest_between(lower, upper);
-        (depth(&border), below.abs_diff(count / 2), border)
+    let ranked = borders.filter_map(|((lower, upper), below)| {
+        let border = highest_between(lower, upper)?;
+        Some((depth(&border), below.abs_diff(count / 2), border))
     });
     ranked.min().and_then(|(.., border)| Key::new(border).ok())
 }
 
-/// The first folder that begins behind `lower` and holds `upper`, or `upper` itself.
-fn highest_between(lower: &Bytes, upper: &Bytes) -> Bytes {
+/// The first folder that begins behind `lower` and holds `upper`, or `upper` itself: as much of it as a split key may have, unless
+/// that does not tell them apart.
+fn highest_between(lower: &Bytes, upper: &Bytes) -> Option<Bytes> {
     let shared = lower.iter().zip(upper.iter()).take_while(|(one, other)| one == other).count();
     let rest = upper.iter().skip(shared);
     let folder = rest.clone().position(|byte| *byte == b'/').map(|at| shared + at + 1);
-    upper.slice(..folder.unwrap_or(upper.len()))
+    let len = folder.unwrap_or(upper.len()).min(SPLIT_KEY_BYTES_MAX);
+    (shared < len).then(|| upper.slice(..len))
 }
 
 /// How deep below the root a border is; that of a folder counts as higher than one between its keys.
@@ -81,6 +84,14 @@ mod tests {
         assert_eq!(border_of(&[]), None);
         assert_eq!(border_of(&[("/a", 100)]), None);
         assert_eq!(border_of(&[("/a", 1), ("/b", 100), ("/c", 1)]), None);
+    }
+
+    #[test]
+    fn of_long_keys_it_is_the_beginning_or_there_is_none() {
+        let long = "x".repeat(SPLIT_KEY_BYTES_MAX);
+        let found = border_of(&[(&format!("a{long}"), 1), (&format!("b{long}"), 1)]);
+        assert_eq!(found, Some(format!("b{}", &long[1..])));
+        assert_eq!(border_of(&[(&format!("{long}a"), 1), (&format!("{long}b"), 1)]), None);
     }
 
     #[test]
