@@ -1,16 +1,17 @@
 //! A run: every chosen scenario, round by round, one system after the other, each on an empty store.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::connection::Error;
 use crate::cost;
-use crate::result::{Over, Results, compare, growth, plot, table};
+use crate::result::{Measurement, Missing, Over, Results, compare, growth, plot, table};
 use crate::scenario::{self, Rows, Scale, Scenario, Stage};
-use crate::system::{DEFAULT, DEFAULT_FLEETS, Programs, System};
+use crate::system::{Programs, System};
 
 /// What to measure, and how.
 #[derive(Debug, Args)]
@@ -21,21 +22,21 @@ pub(crate) struct Options {
     /// Print the rows there are, and end
     #[arg(long)]
     list: bool,
-    /// A few minutes: short phases, small stores, and without --load only a choice of rows
+    /// A few minutes: small stores, and without --load only a choice of rows
     #[arg(long)]
     quick: bool,
     /// Systems, of floor, floor-one-thread, orlop (and orlop-100: with so many partitions), etcd, kine, tikv-1 (and tikv-2, ...: so many front ends)
-    /// [default: all but orlop-N; fleets of 1 to 3 in some rows only]
+    /// [default, without --peer: orlop and etcd in most rows, the others in some]
     #[arg(long = "system", value_delimiter = ',', value_name = "NAME", value_parser = System::parse)]
     systems: Vec<System>,
-    /// One more system, which runs already, as NAME=http://HOST:PORT or NAME=http://HOST:PORT,PID (its process, for
+    /// A system that runs already, beside those of --system, as NAME=http://HOST:PORT or NAME=http://HOST:PORT,PID (its process, for
     /// CPU time and memory). What it has under /benchreg/ is deleted before each scenario
     #[arg(long = "peer", value_name = "NAME=URL", value_parser = System::parse_peer)]
     peers: Vec<System>,
-    /// Rounds of each row [default: 3, with --quick 2]
+    /// Rounds of each row [default: 3, of expiry, compaction and start 1; with --quick 2]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Seconds of a phase [default: 8, with --quick 2]
+    /// Seconds of a phase [default: 2]
     #[arg(long)]
     seconds: Option<f64>,
     /// Connections, each shared by an equal part of the clients
@@ -70,13 +71,13 @@ pub(crate) fn run(options: Options) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async {
+        let (mut interrupted, mut terminated) =
+            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
         tokio::select! {
             done = measure(options) => done,
-            // The servers are killed as their handles are dropped.
-            signal = tokio::signal::ctrl_c() => {
-                signal?;
-                Err("interrupted".into())
-            }
+            // The servers are killed, and their stores removed, as their handles are dropped.
+            _ = interrupted.recv() => Err("interrupted".into()),
+            _ = terminated.recv() => Err("terminated".into()),
         }
     })
 }
@@ -97,24 +98,20 @@ async fn measure(options: Options) -> Result<(), Error> {
     let mut results =
         Results::new(format!("{scale}{}", if options.tls { ", by TLS" } else { "" }), load, processors);
     let chosen = scenarios.iter().filter(|scenario| scenario.rows.iter().any(|row| rows.want(row)));
+    let mut files = Vec::new();
     for scenario in chosen {
-        for round in 0..scale.rounds {
+        for round in 0..scenario.rounds(&scale) {
             for system in systems(&options, scenario, round) {
-                one(&options, &scale, &rows, scenario, &system, round, &mut results).await?;
+                progress(&format!("{} on {}, round {}", scenario.name, system.name(), round + 1));
+                let played = play(&options, (&scale, &rows), scenario, &system, round).await;
+                note(played, (scenario, &rows), &system, &mut results)?;
             }
         }
         // What is there is kept, whatever becomes of the rest.
         results.load_average.1 = cost::machine().0;
-        results.write(&options.dir.join("result.json"))?;
+        files = write(&results, &options.dir)?;
     }
-    let text = table(&results);
-    std::fs::write(options.dir.join("result.md"), &text)?;
-    plot(&results, &options.dir.join("result.svg"))?;
-    let mut files = vec!["result.json", "result.md", "result.svg"];
-    for (file, over) in [("sizes.svg", Over::Keys), ("partitions.svg", Over::Partitions)] {
-        files.extend(growth(&results, over, &options.dir.join(file))?.then_some(file));
-    }
-    say(&text)?;
+    say(&table(&results))?;
     if let Some(earlier) = earlier {
         say(&compare(&earlier, &results))?;
     }
@@ -134,13 +131,23 @@ async fn measure(options: Options) -> Result<(), Error> {
     }
 }
 
+/// Writes the numbers, their tables and their plots. Answers the names of the files.
+fn write(results: &Results, dir: &Path) -> Result<Vec<&'static str>, Error> {
+    results.write(&dir.join("result.json"))?;
+    std::fs::write(dir.join("result.md"), table(results))?;
+    plot(results, &dir.join("result.svg"))?;
+    let mut files = vec!["result.json", "result.md", "result.svg"];
+    for (file, over) in [("sizes.svg", Over::Keys), ("partitions.svg", Over::Partitions)] {
+        files.extend(growth(results, over, &dir.join(file))?.then_some(file));
+    }
+    Ok(files)
+}
+
 /// The systems of a round, each round beginning with another, so that none is always behind the same.
 fn systems(options: &Options, scenario: &Scenario, round: usize) -> Vec<System> {
     let mut systems = options.systems.clone();
     if systems.is_empty() && options.peers.is_empty() {
-        let fleets = DEFAULT_FLEETS.iter().filter(|_| scenario.is_for_fleets());
-        systems = DEFAULT.iter().chain(fleets).filter_map(|name| System::parse(name).ok()).collect();
-        systems.retain(|system| !scenario.needs_fleet() || system.is_fleet());
+        systems = scenario.systems();
     }
     systems.extend(options.peers.iter().cloned());
     let by = round % systems.len().max(1);
@@ -148,23 +155,22 @@ fn systems(options: &Options, scenario: &Scenario, round: usize) -> Vec<System> 
     systems
 }
 
-/// One scenario on one system. What fails is noted, and the run goes on.
-async fn one(
+/// What was measured, and what was not; an error where the system could not be started or stopped.
+type Played = Result<(Vec<Measurement>, Vec<Missing>), Error>;
+
+/// One scenario on one system.
+async fn play(
     options: &Options,
-    scale: &Scale,
-    rows: &Rows,
+    (scale, rows): (&Scale, &Rows),
     scenario: &Scenario,
     system: &System,
     round: usize,
-    results: &mut Results,
-) -> Result<(), Error> {
+) -> Played {
     let dir = tempfile::tempdir_in(&options.dir)?;
-    let name = system.name();
-    progress(&format!("{} on {name}, round {}", scenario.name, round + 1));
     let running = system.start(&options.programs, dir.path(), scenario.value_bytes, options.tls).await?;
     let mut stage = Stage::new(running, options.connections, scale, rows, round).await?;
     if let (0, Some(dir)) = (round, &options.profile) {
-        stage.profile_into(dir.join(&name));
+        stage.profile_into(dir.join(system.name()));
     }
     let done = tokio::time::timeout(scale.scenario_time_max, scenario.run(&mut stage)).await;
     let failed = match done {
@@ -172,8 +178,31 @@ async fn one(
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some(format!("not done in {} s", scale.scenario_time_max.as_secs())),
     };
+    // It may have been behind the last row.
+    failed.iter().for_each(|reason| progress(&format!("  failed: {reason}")));
     stage.running.stop().await?;
-    let (found, missing) = stage.end(scenario, failed);
+    Ok(stage.end(scenario, failed))
+}
+
+/// Adds what was played to the results. The run goes on whatever has failed, unless a system has never worked.
+fn note(
+    played: Played,
+    (scenario, rows): (&Scenario, &Rows),
+    system: &System,
+    results: &mut Results,
+) -> Result<(), Error> {
+    let system = system.name();
+    let (found, missing) = match played {
+        Err(error) if results.measurements.iter().any(|known| known.system == system) => {
+            let missing = |row: &String| Missing {
+                row: row.clone(),
+                system: system.clone(),
+                reason: error.to_string(),
+            };
+            (Vec::new(), scenario.rows.iter().filter(|row| rows.want(row)).map(missing).collect())
+        }
+        played => played?,
+    };
     results.measurements.extend(found);
     for one in missing {
         progress(&format!("  {}: {}", one.row, one.reason));
@@ -187,7 +216,7 @@ async fn one(
 fn scale(options: &Options) -> Scale {
     let mut scale = if options.quick { Scale::quick() } else { Scale::full() };
     if let Some(rounds) = options.rounds {
-        scale.rounds = rounds.max(1);
+        (scale.rounds, scale.long_rounds) = (rounds.max(1), rounds.max(1));
     }
     if let Some(seconds) = options.seconds {
         scale.phase = Duration::from_secs_f64(seconds.clamp(0.05, 3600.0));
@@ -228,11 +257,21 @@ mod tests {
     }
 
     #[test]
-    fn unless_systems_are_named_fleets_have_some_rows_and_some_rows_have_fleets_alone() {
-        let alone = DEFAULT.join(" ");
-        assert_eq!(measured("create/512b-300c", &[]), format!("{alone} tikv-1 tikv-2 tikv-3"));
-        assert_eq!(measured("start/killed", &[]), alone);
-        assert_eq!(measured("takeover/killed", &[]), "tikv-2 tikv-3");
+    fn a_system_that_does_not_start_ends_the_run_only_if_it_has_never_worked() {
+        let (scenarios, rows) = (scenario::all(&Scale::full()), Rows::new(&["get".to_owned()], false));
+        let mut results = crate::result::tests::results(&[("orlop", &[(10, 1.0)])]);
+        let mut fails = |system| note(Err("no port".into()), (&scenarios[0], &rows), &system, &mut results);
+        assert!(fails(System::Etcd).is_err());
+        fails(System::Orlop(1)).unwrap();
+        let [Missing { row, reason, .. }] = results.missing.as_slice() else { panic!() };
+        assert_eq!((row.as_str(), reason.as_str()), ("get/512b-1c", "no port"));
+    }
+
+    #[test]
+    fn unless_systems_are_named_each_row_has_its_own() {
+        assert_eq!(measured("create/512b-300c", &[]), "floor orlop etcd kine tikv-1 tikv-2 tikv-3");
+        assert_eq!(measured("start/killed", &[]), "orlop etcd");
+        assert_eq!(measured("takeover/killed", &[]), "tikv-3");
         assert_eq!(measured("start/killed", &["--system=tikv-4"]), "tikv-4");
     }
 }

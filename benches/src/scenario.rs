@@ -17,6 +17,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::connection::Error;
+use crate::system::System;
 pub(crate) use stage::Stage;
 
 /// What is played on one store.
@@ -53,6 +54,8 @@ enum Play {
 #[derive(Clone, Debug)]
 pub(crate) struct Scale {
     pub(crate) rounds: usize,
+    /// Rounds of the scenarios that take minutes, however short a phase is.
+    pub(crate) long_rounds: usize,
     /// The time of one phase.
     pub(crate) phase: Duration,
     /// Pods of the list rows.
@@ -81,7 +84,8 @@ impl Scale {
     pub(crate) fn full() -> Scale {
         Scale {
             rounds: 3,
-            phase: Duration::from_secs(8),
+            long_rounds: 1,
+            phase: Duration::from_secs(2),
             pods: 150_000,
             node_leases: 100_000,
             expiring: 100_000,
@@ -98,6 +102,7 @@ impl Scale {
     pub(crate) fn quick() -> Scale {
         Scale {
             rounds: 2,
+            long_rounds: 2,
             phase: Duration::from_secs(2),
             pods: 15_000,
             node_leases: 10_000,
@@ -253,18 +258,33 @@ pub(crate) fn listed(scenarios: &[Scenario]) -> String {
 }
 
 impl Scenario {
-    /// Whether fleets play it without being named. The others would measure the TiKV server of the tests, and take hours.
-    pub(crate) fn is_for_fleets(&self) -> bool {
-        match self.play {
-            Play::Objects { clients } => clients == objects::MANY && self.value_bytes == 512,
-            Play::NodeLeases | Play::KubeBrain | Play::WatchFanOut | Play::Raw => true,
-            _ => self.needs_fleet(),
+    /// Who plays it unless systems are named: so that all of it takes an hour. kine would take minutes to be filled, and cannot
+    /// keep the pace of the steady loads; most rows of a fleet would measure the TiKV server of the tests.
+    pub(crate) fn systems(&self) -> Vec<System> {
+        use System::{Etcd, Floor, Kine, Orlop, Tikv};
+        match (self.play, self.value_bytes) {
+            (Play::Objects { clients: objects::MANY }, 512) => {
+                vec![Floor(0), Orlop(1), Etcd, Kine, Tikv(1), Tikv(2), Tikv(3)]
+            }
+            (Play::Objects { clients: 1 }, 512) => vec![Floor(0), Orlop(1), Etcd, Kine],
+            (Play::Objects { .. } | Play::NodeLeases, _) => vec![Floor(0), Orlop(1), Etcd],
+            (Play::KubeBrain, _) => vec![Orlop(1), Etcd, Kine, Tikv(3)],
+            (Play::WatchFanOut, _) => vec![Orlop(1), Etcd, Tikv(3)],
+            (Play::Fleet, _) => vec![Tikv(2), Tikv(3)],
+            (Play::Takeover { .. }, _) => vec![Tikv(3)],
+            (Play::Raw, _) => vec![Floor(0), Tikv(1)],
+            (Play::Size { keys: 100_000 }, _) => vec![Orlop(1), Orlop(10), Orlop(100), Orlop(1000)],
+            (Play::Size { .. }, _) => vec![Orlop(1)],
+            _ => vec![Orlop(1), Etcd],
         }
     }
 
-    /// Whether one server alone has none of its rows.
-    pub(crate) fn needs_fleet(&self) -> bool {
-        matches!(self.play, Play::Fleet | Play::Takeover { .. })
+    /// How often it is played.
+    pub(crate) fn rounds(&self, scale: &Scale) -> usize {
+        match self.play {
+            Play::Expiry { .. } | Play::Compaction | Play::Start => scale.long_rounds,
+            _ => scale.rounds,
+        }
     }
 
     /// Plays it. The first error ends it.

@@ -53,11 +53,6 @@ pub(crate) enum System {
     Peer { name: String, address: String, pid: Option<u32> },
 }
 
-/// Those that are compared unless others are named.
-pub(crate) const DEFAULT: [&str; 5] = ["floor", "floor-one-thread", "orlop", "etcd", "kine"];
-/// And beside them, in the scenarios that are for fleets.
-pub(crate) const DEFAULT_FLEETS: [&str; 3] = ["tikv-1", "tikv-2", "tikv-3"];
-
 /// The most partitions that can be asked for: as many as there are namespaces in a load.
 const PARTITIONS_MAX: usize = 1000;
 /// The most front ends on TiKV that can be asked for: this is one machine.
@@ -83,8 +78,8 @@ impl System {
             "etcd" => Ok(System::Etcd),
             "kine" => Ok(System::Kine),
             _ => Err(format!(
-                "there is no such system; there are {}, orlop-2 to orlop-{PARTITIONS_MAX}, tikv-1, tikv-2, ...",
-                DEFAULT.join(", ")
+                "there is no such system; there are floor, floor-one-thread, orlop, orlop-2 to orlop-{PARTITIONS_MAX}, etcd, kine, \
+                 tikv-1, tikv-2, ..."
             )),
         }
     }
@@ -375,7 +370,7 @@ mod tests {
 
     #[test]
     fn every_system_has_the_name_by_which_it_is_found() {
-        for name in DEFAULT.into_iter().chain(DEFAULT_FLEETS).chain(["orlop-100"]) {
+        for name in ["floor", "floor-one-thread", "orlop", "orlop-100", "etcd", "kine", "tikv-1", "tikv-3"] {
             assert_eq!(System::parse(name).unwrap().name(), name);
         }
         assert!(System::parse("tikv-0").is_err() && System::parse("consul").is_err());

@@ -1,6 +1,6 @@
 use std::fmt::Write as _;
 
-use super::{Measurement, Results};
+use super::{Measurement, Results, Spread};
 
 /// The tables of a run, one for each row, with the median of the rounds and, of throughput, latency and CPU time, the least and
 /// the most. Markdown, so that it can be pasted.
@@ -72,8 +72,12 @@ fn more(results: &Results, row: &str, system: &str) -> String {
     let names =
         results.rounds(row, system).next().map(|first| first.extra.keys().cloned().collect::<Vec<_>>());
     let numbers = names.unwrap_or_default().into_iter().filter_map(|name| {
-        let spread = results.spread(row, system, |measured| measured.extra.get(&name).copied())?;
-        Some(format!("{name} {:.1}", spread.median))
+        let Spread { min, median, max } =
+            results.spread(row, system, |measured| measured.extra.get(&name).copied())?;
+        // Of a takeover tenths of a second would say nothing.
+        let digits = if max < 10.0 { 2 } else { 1 };
+        let spread = if min < max { format!(" ({min:.digits$}–{max:.digits$})") } else { String::new() };
+        Some(format!("{name} {median:.digits$}{spread}"))
     });
     numbers.collect::<Vec<_>>().join(", ")
 }
@@ -92,12 +96,13 @@ mod tests {
     fn a_row_shows_medians_and_their_spread_and_what_is_missing() {
         let mut results = results(&[("orlop", &[(10, 1.0), (30, 3.0), (20, 2.0)]), ("etcd", &[(5, 9.0)])]);
         results.measurements[0].extra.insert("objects/s".into(), 7.0);
+        results.measurements[1].extra.insert("objects/s".into(), 12.0);
         let missing = Missing { row: "list/paged".into(), system: "kine".into(), reason: "no time".into() };
         results.missing.push(missing);
         let text = table(&results);
         let latencies = "0.00 (0.00–0.00) | ".repeat(3);
         assert!(text.contains(&format!("| orlop | 20 (10–30) | {latencies}2.0 (1.0–3.0) |")), "{text}");
-        assert!(text.contains("| objects/s 7.0 |"), "{text}");
+        assert!(text.contains("| objects/s 7.0 (7.0–12.0) |"), "{text}");
         assert!(text.contains("| etcd | 5 (5–5) |"), "{text}");
         assert!(text.contains("list/paged, kine: no time"), "{text}");
     }

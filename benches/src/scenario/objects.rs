@@ -184,7 +184,6 @@ pub(super) fn reading(
                 }
                 // Each in turn, but not in the order in which they were written.
                 let number = turn.number.wrapping_mul(STRIDE) % count;
-                let number = if once { turn.number } else { number };
                 objects.get(&turn, number).await.map(|()| Some(1))
             }
         };
@@ -192,8 +191,8 @@ pub(super) fn reading(
     }
 }
 
-/// A prime, so that all numbers have their turn.
-const STRIDE: u64 = 1_000_003;
+/// A prime, so that all numbers have their turn; and far from every round number, or what is left of it would be a short step.
+const STRIDE: u64 = 2_654_435_761;
 
 /// Clients that delete objects, each its own, until none is left.
 pub(super) fn deleting(

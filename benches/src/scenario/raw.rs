@@ -92,13 +92,15 @@ async fn below_one_process(stage: &mut Stage<'_>, records: Rc<Records>) -> Resul
         }
         let row = format!("raw/append-{objects}");
         if stage.wants(&row) {
-            let file = Rc::new(sized_file(&dir.join(row.replace('/', "-")))?);
+            let path = dir.join("appended");
+            let file = Rc::new(sized_file(&path)?);
             let records = records.clone();
             let operation = move |_: Turn| {
                 let (file, records) = (file.clone(), records.clone());
                 async move { append(&file, &records.of(objects)).map(|()| Some(objects as u64)) }
             };
             stage.measure(&row, drive(&link, Pace::full(1, time), operation)).await?;
+            std::fs::remove_file(path)?;
         }
         let row = format!("raw/engine-{objects}");
         if stage.wants(&row) {

@@ -155,6 +155,17 @@ impl<'s> Stage<'s> {
         Ok(Some(driven))
     }
 
+    /// Keeps a row of work that is done already, and whose costs nobody has taken.
+    pub(crate) async fn keep(&mut self, row: &str, driven: Driven) -> Result<(), Error> {
+        self.measure(row, async { Ok(driven) }).await?;
+        if let Some(last) = self.found.last_mut().filter(|last| last.row == row) {
+            (last.server_cpu_us, last.store_cpu_us, last.rss_extra_mib, last.written_bytes) =
+                (None, None, None, None);
+            last.extra.clear();
+        }
+        Ok(())
+    }
+
     /// Adds a number to the row that was measured last, if it is this one.
     pub(crate) fn extra(&mut self, row: &str, name: &str, number: f64) {
         if let Some(last) = self.found.last_mut()

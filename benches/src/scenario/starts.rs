@@ -29,7 +29,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     for (row, kill) in [("start/killed", true), ("start/clean", false)] {
         let took = stage.restart(kill).await?;
         let cost = stage.running.cost()?;
-        stage.measure(row, async { started(took) }).await?;
+        stage.keep(row, started(took)?).await?;
         stage.extra(row, "start s", took.as_secs_f64());
         stage.extra(row, "start CPU s", cost.map_or(0.0, |cost| cost.cpu.as_secs_f64()));
         stage.extra(row, "RSS MiB when filled", mib(filled.rss_bytes));

@@ -43,7 +43,7 @@ pub(super) async fn play(
     };
     let (driven, ()) = tokio::try_join!(creating(&link, pace, &objects, &failed), leader_ends)?;
     let longest = Duration::from_micros(driven.latency_us.max());
-    stage.measure(row, async { Ok(driven) }).await?;
+    stage.keep(row, driven).await?;
     stage.extra(row, "longest wait s", longest.as_secs_f64());
     stage.extra(row, "requests that failed", failed.get().into());
     Ok(())
