@@ -284,8 +284,9 @@ async fn an_event_comes_to_a_server_once_however_many_watch_there() {
     }
     let counted = ["orlop_replica_log_reads_total", "orlop_watch_history_reads_total"];
     let reads = || counted.map(|name| follower.metric(name).unwrap());
-    let values_read =
-        || follower.metric(r#"orlop_engine_read_duration_seconds_count{call="get_many"}"#).unwrap();
+    let calls = ["get", "get_many"]
+        .map(|call| format!(r#"orlop_engine_read_duration_seconds_count{{call="{call}"}}"#));
+    let values_read = || calls.iter().map(|calls| follower.metric(calls).unwrap()).sum::<u64>();
     let (before, values_read_before) = (reads(), values_read());
     let mut written = Vec::new();
     for number in 0..50 {

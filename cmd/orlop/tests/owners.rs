@@ -13,7 +13,7 @@ mod program;
 mod proxy;
 mod writers;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -231,6 +231,28 @@ async fn each_server_carries_out_its_share_with_one_commit_for_a_batch() {
     let asks: u64 = count("orlop_owner_revision_asks_total").iter().sum();
     println!("{asks} asks for {} batches", after.2);
     assert!((2 * ROUNDS..=after.2).contains(&asks), "and for some of them together: {asks}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let members = spread_for_long(&cluster).await;
+    let channel = members[0].connect().await;
+    for key in KEYS {
+        // Heartbeats, and looks for them, come between some of the writes: the cheapest one tells what a write needs.
+        let mut costs = Vec::new();
+        for _ in 0..20 {
+            cluster.admin("/clear");
+            put(&channel, key, "x").await.unwrap();
+            let mut calls: BTreeMap<String, u64> = serde_json::from_str(&cluster.admin("/counts")).unwrap();
+            // The slot's decides. Nobody waits for that of the other records, which may come with the next write.
+            let commits = calls.remove("KvCommit");
+            costs.push((calls.values().sum::<u64>(), commits, calls));
+        }
+        let (_, commits, others) = costs.into_iter().min().unwrap();
+        assert_eq!(others, BTreeMap::from([("KvPrewrite".to_owned(), 1)]), "{key}");
+        assert!(matches!(commits, Some(1 | 2)), "{key}: {commits:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

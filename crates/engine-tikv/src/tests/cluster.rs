@@ -1,6 +1,6 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::pin::Pin;
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -160,7 +160,9 @@ impl Cluster {
 
 fn not_run(needs: &str) -> Option<Cluster> {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
-    println!("{test} needs {needs}, and a real cluster has none: not run on ORLOP_TEST_PD");
+    // Not by `println!`, of which nothing is shown when the test passes.
+    let said = format!("{test} needs {needs}, and a real cluster has none: not run on ORLOP_TEST_PD\n");
+    std::io::stdout().write_all(said.as_bytes()).expect("an output");
     None
 }
 

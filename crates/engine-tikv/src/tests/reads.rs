@@ -85,6 +85,24 @@ async fn a_page_asks_only_the_regions_that_it_needs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn behind_empty_regions_several_are_asked_at_once_and_never_more_than_four() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let engine = filled(&cluster).await;
+    // Seven hold nothing, and then come ten that would each fill the page.
+    let empty = (1..7).map(|number| cluster.key(&format!("k-{number}")));
+    for border in empty.chain((0..1000).step_by(100).map(|number| key(&cluster, number))) {
+        cluster.split(&border).await;
+    }
+    let direction = Direction::Forward;
+    let scan = Scan { span: span(&cluster), direction, records_max: 10, bytes_max: 1 << 20, values: true };
+    let snapshot = engine.snapshot().await.unwrap();
+    snapshot.scan(&scan).await.unwrap();
+    cluster.admin("/clear").await;
+    assert_eq!(snapshot.scan(&scan).await.unwrap().records.len(), 10);
+    assert_eq!(cluster.calls("KvScan").await, 1 + 2 + 4 + 4, "the last three before the eighth had answered");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn split_points_are_the_borders_of_regions() {
     let Some(cluster) = Cluster::with_faults() else { return };
     let engine = cluster.connect().await;
