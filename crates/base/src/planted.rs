@@ -45,6 +45,12 @@ pub enum PlantedBug {
     SplitUnsorted,
     /// The engine answers with the time of the process's own machine instead of the one that all processes share.
     ClockOfItsOwn,
+    /// Invariant 2: a batch takes its slot whether or not somebody has it.
+    SlotOverwritten,
+    /// R4: a takeover does not look whether it is the log's last slot once it is durable.
+    NoSecondLook,
+    /// R7: takeovers and the slots before them are trimmed as any other.
+    FencesTrimmed,
     /// R8: TiKV is told to forget old transactions whose locks are still there.
     CollectsOverLocks,
     /// R8: a snapshot is read however old it is.
@@ -61,6 +67,8 @@ pub enum PlantedBug {
     TakeoverUnsettled,
     /// R20: a leader goes on however few it hears.
     LeadsAlone,
+    /// R22: an event whose previous value is gone is told without it.
+    PreviousLeftOut,
     /// R23: what a compaction has freed is given back in another order than it was replaced in.
     ReclaimsOutOfOrder,
     /// R26: founding a store does not look whether somebody has.
@@ -95,8 +103,11 @@ impl PlantedBug {
         PlantedBug::ClockOfItsOwn,
     ];
 
-    /// The rules of the protocol that no model has, taken out. Each has a test that fails then: see `is_found_by`.
-    pub const RULES: [PlantedBug; 12] = [
+    /// Rules of the protocol, taken out. Each has a test that fails then: see `is_found_by`.
+    pub const RULES: [PlantedBug; 16] = [
+        PlantedBug::SlotOverwritten,
+        PlantedBug::NoSecondLook,
+        PlantedBug::FencesTrimmed,
         PlantedBug::CollectsOverLocks,
         PlantedBug::SnapshotOfAnyAge,
         PlantedBug::RollbackAfterCommit,
@@ -105,6 +116,7 @@ impl PlantedBug {
         PlantedBug::FailedRevisionShown,
         PlantedBug::TakeoverUnsettled,
         PlantedBug::LeadsAlone,
+        PlantedBug::PreviousLeftOut,
         PlantedBug::ReclaimsOutOfOrder,
         PlantedBug::FounderOverwrites,
         PlantedBug::SentAgain,
@@ -133,6 +145,9 @@ impl PlantedBug {
             PlantedBug::SplitUnsorted => "split-unsorted",
             PlantedBug::ReclaimsBeforeParent => "reclaims-before-parent",
             PlantedBug::ClockOfItsOwn => "clock-of-its-own",
+            PlantedBug::SlotOverwritten => "slot-overwritten",
+            PlantedBug::NoSecondLook => "no-second-look",
+            PlantedBug::FencesTrimmed => "fences-trimmed",
             PlantedBug::CollectsOverLocks => "collects-over-locks",
             PlantedBug::SnapshotOfAnyAge => "snapshot-of-any-age",
             PlantedBug::RollbackAfterCommit => "rollback-after-commit",
@@ -141,6 +156,7 @@ impl PlantedBug {
             PlantedBug::FailedRevisionShown => "failed-revision-shown",
             PlantedBug::TakeoverUnsettled => "takeover-unsettled",
             PlantedBug::LeadsAlone => "leads-alone",
+            PlantedBug::PreviousLeftOut => "previous-left-out",
             PlantedBug::ReclaimsOutOfOrder => "reclaims-out-of-order",
             PlantedBug::FounderOverwrites => "founder-overwrites",
             PlantedBug::SentAgain => "sent-again",

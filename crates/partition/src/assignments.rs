@@ -248,6 +248,11 @@ impl Assignments {
         self.office().is_some() && self.place(place).is_some_and(|place| place.lock().tenure.is_none())
     }
 
+    /// Whether this process has been trying for long to take the partition at `place` back.
+    pub(crate) fn is_stranded(&self, place: usize) -> bool {
+        self.office().and_then(|office| office.logs.at(place)).is_some_and(|log| log.is_stranded())
+    }
+
     /// How often a partition was given to this process in vain: it did not take it over, was slow, or did not get done with
     /// what it had begun there, also because its line broke. 0 once nothing went wrong with it for an hour.
     pub fn failures(&self, member: Incarnation) -> u32 {

@@ -47,6 +47,11 @@ impl Begun {
         Some(BegunBatch { begun: self.clone(), place })
     }
 
+    /// Whether the fate of every batch is known.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state.lock().firsts.is_empty()
+    }
+
     /// Completes when what others have done through `revision` may become visible; nothing begins below it from then on.
     pub(crate) async fn may_show(&self, revision: Revision) {
         loop {

@@ -114,7 +114,8 @@ impl LogWriter {
             let mut offer = Batch { writes: writes(), class };
             for (place, (key, record)) in slots.iter().enumerate() {
                 // An engine may treat the first record as the one that decides.
-                offer.writes.push(Write::Insert(key.clone(), record.clone()));
+                let take = if is_planted(PlantedBug::SlotOverwritten) { Write::Put } else { Write::Insert };
+                offer.writes.push(take(key.clone(), record.clone()));
                 let last = offer.writes.len() - 1;
                 offer.writes.swap(place, last);
             }

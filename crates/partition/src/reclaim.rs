@@ -60,7 +60,7 @@ pub(crate) struct Reclaimer {
 pub(crate) struct Lineage {
     /// The partition that it was split off, that one's, and so on, each with the revision through which its log tells of them.
     pub(crate) ancestors: Vec<(PartitionId, Revision)>,
-    /// How far the first of them is reclaimed.
+    /// How far the first of them is reclaimed, as long as that matters.
     pub(crate) parent: Option<watch::Receiver<Option<Revision>>>,
 }
 
@@ -93,11 +93,11 @@ impl Reclaimer {
             let mut is_held_up = false;
             let compacted = *compactions.borrow_and_update();
             if let Some(compacted) = compacted {
-                if let Some(parent) = &mut self.lineage.parent
-                    && !is_planted(PlantedBug::ReclaimsBeforeParent)
-                {
-                    // One that has ended does so with the process.
-                    let _ = parent.wait_for(|done| done.is_some_and(|done| done >= compacted)).await;
+                tokio::select! {
+                    biased;
+                    () = self.wait_for_parent(compacted) => {}
+                    // The parent may have got far enough by now, and never to the end.
+                    Ok(()) = compactions.changed() => continue,
                 }
                 is_held_up = self.reclaim(compacted).await?;
                 self.done.send_replace(Some(compacted));
@@ -109,6 +109,21 @@ impl Reclaimer {
                 () = self.clock.sleep_until(self.clock.now() + RETRY_AFTER), if is_held_up => {}
             }
         }
+    }
+
+    /// Waits until the partition that this one was split off has carried a compaction out, unless older logs have nothing to tell any
+    /// more: what holds that one up from then on does not concern this one.
+    async fn wait_for_parent(&mut self, compacted: Revision) {
+        let Some(mut parent) = self.lineage.parent.clone() else { return };
+        // Never closed.
+        let turn = self.shared.reclaiming.clone().acquire_owned().await;
+        if is_planted(PlantedBug::ReclaimsBeforeParent) || self.ancestors_are_done().await == Ok(true) {
+            self.lineage.parent = None;
+            return;
+        }
+        drop(turn);
+        // One that has ended does so with the process.
+        let _ = parent.wait_for(|done| done.is_some_and(|done| done >= compacted)).await;
     }
 
     /// Carries a compaction out as far as readers allow. Whether they hold some of it up.
@@ -241,7 +256,12 @@ impl Reclaimer {
             let page = snapshot.scan(&scan).await?;
             for (key, value) in page.records {
                 let (_, slot) = space.decode_log_key(&key)?;
-                slots.push((slot, space.decode_log(&key, &value)?));
+                match space.decode_log(&key, &value) {
+                    Ok(record) => slots.push((slot, record)),
+                    // What lies before the damage is dealt with: partitions that were split off there wait for that.
+                    Err(_) if slots.len() >= 2 => return Ok((slots, true)),
+                    Err(damage) => return Err(damage.into()),
+                }
             }
             rest = page.next;
         }

@@ -212,6 +212,11 @@ impl Replica {
         self.fed.lock().open = false;
     }
 
+    /// Whether a batch is on its way that this process has begun for another one that led.
+    pub(crate) fn has_begun(&self) -> bool {
+        !self.shared.begun.is_empty()
+    }
+
     /// Whether something is still to be read that was on its way when the state was loaded.
     pub(crate) fn is_behind(&self) -> bool {
         !self.fed.lock().behind.is_empty()

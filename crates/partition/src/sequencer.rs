@@ -22,7 +22,7 @@ use model::{LeaseId, Revision};
 use tokio::sync::mpsc;
 
 use crate::begun::BegunBatch;
-use crate::error::TxnFailure;
+use crate::error::{ReadFailure, TxnFailure};
 use crate::evaluate::{Leases, Pending};
 use crate::log_writer::AppendError;
 use crate::numbering::Numbers;
@@ -58,6 +58,8 @@ struct Round {
     done: Vec<Done>,
     /// The values that transactions of the round needed so far.
     at_hand: AtHand,
+    /// Why the engine did not give such a value. It is not asked again: each try may take long, and the whole round waits.
+    unreadable: Option<ReadFailure>,
     /// About how many bytes it holds that its requests did not bring: these values, copies of them, and keys of ranges.
     grown_bytes: usize,
 }
@@ -170,7 +172,9 @@ impl Sequencer {
     }
 
     /// Carries the commands out as one batch, but for those that it has no room for after all: these are added to `later`.
-    async fn commit(&mut self, commands: Vec<Command>, later: &mut Vec<Command>) -> Result<(), Failure> {
+    async fn commit(&mut self, mut commands: Vec<Command>, later: &mut Vec<Command>) -> Result<(), Failure> {
+        // Behind a batch that was stuck there may be thousands, whose clients have tried again long since.
+        commands.retain(|command| !command.is_abandoned());
         let Some((mut held, mut commands)) = self.hold_for(commands).await else { return Ok(()) };
         if commands.is_empty() {
             return Ok(());
@@ -222,6 +226,7 @@ impl Sequencer {
             pending,
             done,
             at_hand: AtHand::default(),
+            unreadable: None,
             grown_bytes: 0,
         })
     }

@@ -22,7 +22,7 @@ use crate::log_writer::{AppendError, LogWriter, append_to_all};
 use crate::open::Taken;
 use crate::rooms::Rooms;
 use crate::sequencer::{Reach, Sequencer};
-use crate::shared_log::{HeldLog, SharedLog, WantedFor};
+use crate::shared_log::{HeldLog, STRANDED, SharedLog, WantedFor};
 use crate::state::Shared;
 
 /// Why a partition is not split. Unless it says otherwise, nothing was changed.
@@ -93,7 +93,9 @@ impl Splitting {
         }
         let shutdown = office.opening.world.supervisor.shutdown().clone();
         let stopping = |_| Broken::Split(SplitFailure::Unavailable("the store is stopping".to_owned()));
-        let mut parent = shutdown.or(log.hold(WantedFor::Split)).await.map_err(stopping)?;
+        let parent = shutdown.or(log.hold(WantedFor::Split)).await.map_err(stopping)?;
+        let mut parent =
+            parent.ok_or_else(|| Broken::Split(SplitFailure::Unavailable(STRANDED.to_owned())))?;
         let (_, newest) = parent.end();
         let map = self.shared.map().split(key, newest).map_err(|bad| Broken::Split(bad.into()))?;
         let id = PartitionId::at(map.count() - 1);

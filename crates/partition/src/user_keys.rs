@@ -8,7 +8,8 @@ use bytes::Bytes;
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
 use model::{
-    Compare, CompareTarget, Event, Key, KeyRange, Op, PutValue, RangeOp, ReadRevision, Revision, Txn,
+    Compare, CompareTarget, DeleteOp, Event, Key, KeyRange, Op, PutValue, RangeEnd, RangeOp, ReadRevision,
+    Revision, Txn,
 };
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -406,8 +407,12 @@ fn lowest_read(txn: &Txn, published: Revision) -> Option<Revision> {
 }
 
 fn weight_of(txn: &Txn) -> usize {
+    let of_range = |range: &KeyRange| match range.end() {
+        RangeEnd::Before(end) => OP_BYTES + range.start().len() + end.len(),
+        RangeEnd::Single | RangeEnd::Unbounded => OP_BYTES + range.start().len(),
+    };
     let of_op = |op: &Op| match op {
-        Op::Range(_) | Op::Delete(_) => OP_BYTES,
+        Op::Range(RangeOp { range, .. }) | Op::Delete(DeleteOp { range, .. }) => of_range(range),
         Op::Put(put) => {
             let value_len = match &put.value {
                 PutValue::Set(value) => value.len(),
@@ -418,8 +423,8 @@ fn weight_of(txn: &Txn) -> usize {
         Op::Txn(nested) => weight_of(nested),
     };
     let of_compare = |compare: &Compare| match &compare.target {
-        CompareTarget::Value(value) => OP_BYTES + value.len(),
-        _ => OP_BYTES,
+        CompareTarget::Value(value) => of_range(&compare.range) + value.len(),
+        _ => of_range(&compare.range),
     };
     let ops = txn.success.iter().chain(&txn.failure).map(of_op);
     OP_BYTES + ops.chain(txn.compares.iter().map(of_compare)).sum::<usize>()
@@ -427,3 +432,22 @@ fn weight_of(txn: &Txn) -> usize {
 
 /// What an operation weighs beside its key and value, about.
 const OP_BYTES: usize = 200;
+
+#[cfg(test)]
+mod tests {
+    use model::CompareOperator;
+
+    use super::*;
+
+    #[test]
+    fn a_transaction_weighs_at_least_as_much_as_the_keys_that_it_names() {
+        let range = KeyRange::from_wire(vec![1; 10_000], vec![2; 10_000]).unwrap();
+        let (operator, target) = (CompareOperator::Equal, CompareTarget::Version(1));
+        let txn = Txn {
+            compares: vec![Compare { range: range.clone(), operator, target }],
+            success: vec![Op::Range(RangeOp::of(range.clone()))],
+            failure: vec![Op::Delete(DeleteOp { range, return_previous: false })],
+        };
+        assert!(weight_of(&txn) > 60_000, "{}", weight_of(&txn));
+    }
+}

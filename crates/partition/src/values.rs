@@ -73,6 +73,11 @@ impl Values {
         self.cache.as_ref()?.get(object_key)
     }
 
+    /// The encoded `KeyValue` of a version, if the engine need not be asked for it.
+    pub(crate) fn at_hand(&self, version: &Found) -> Option<Bytes> {
+        version.key_value.clone().or_else(|| self.cached(&version.object_key))
+    }
+
     /// The encoded `KeyValue`s of `found`, in order. They belong to the state at revision `at`, or happened from it
     /// on: whether one that is missing can have been compacted goes by that.
     pub(crate) async fn load(&self, found: Vec<Found>, at: Revision) -> Result<Vec<Bytes>, ReadFailure> {
@@ -80,8 +85,7 @@ impl Values {
         let mut missing: Vec<(usize, &Found)> = Vec::new();
         let mut missing_bytes = 0;
         for version in &found {
-            let at_hand = version.key_value.clone().or_else(|| self.cached(&version.object_key));
-            let Some(key_value) = at_hand else {
+            let Some(key_value) = self.at_hand(version) else {
                 missing_bytes += version.meta.value_len as usize;
                 missing.push((loaded.len(), version));
                 loaded.push(Bytes::new());

@@ -356,6 +356,7 @@ impl Session {
             let previous = match is_missing {
                 true => match self.history.previous(event).await {
                     Ok(previous) => previous,
+                    Err(HistoryError::Compacted(_)) if is_planted(PlantedBug::PreviousLeftOut) => None,
                     Err(HistoryError::Compacted(compacted)) => {
                         return Ok(Some(self.compacted(id, compacted)));
                     }

@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::error::ReadFailure;
 use crate::log_writer::LogWriter;
 use crate::numbering::Numbers;
 use crate::open::{OpenFailure, Taken};
-use crate::shared_log::WantedFor;
+use crate::shared_log::{SharedLog, WantedFor, Whereabouts};
 
 /// How long a new owner may take until it has the log, and one that is to give it back until it has done so. What comes
 /// before a revision may take 5 s to arrive there.
@@ -27,6 +28,9 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
 const QUICK_TIME_MAX: Duration = Duration::from_secs(1);
 /// So many slow batches in a row end a tenure: fewer may be a hiccup.
 const SLOW_BATCHES_MAX: usize = 5;
+/// A partition that is not taken back in this time is stranded, until it is. Who waits for it holds the logs of others meanwhile, or a
+/// turn that others wait for.
+const TAKE_BACK_TIME_MAX: Duration = Duration::from_secs(5);
 /// The pause before a log is tried to be taken back once more.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -73,7 +77,7 @@ impl Assigned {
         let Some(office) = assignments.office() else { return Ok(()) };
         let Some(shared_log) = office.logs.at(self.place) else { return Ok(()) };
         // Whoever wants this partition alone finds it at its new owner, also who waits for it now.
-        shared_log.set_away(true);
+        shared_log.set_whereabouts(Whereabouts::Away);
         // Whoever waits for the log from here on needs it together with others.
         let wanted = shared_log.wanted();
         let mut log = shared_log.hold_to_give_away().await;
@@ -100,7 +104,12 @@ impl Assigned {
         if assignments.owner_of(self.place).is_some() {
             assignments.set_owner(self.place, None);
         }
-        match self.take_back(office, open, end).await {
+        let taken_back = tokio::select! {
+            biased;
+            taken_back = self.take_back(office, open, end) => taken_back,
+            never = strand_when_late(office, &shared_log) => match never {},
+        };
+        match taken_back {
             Ok(taken_back) => *log = taken_back,
             // Whoever leads next has it already: this process is about to end, and that in order.
             Err(failure) if office.opening.world.supervisor.shutdown().has_begun() => {
@@ -110,7 +119,7 @@ impl Assigned {
             Err(failure) => return Err(failure),
         }
         drop(log);
-        shared_log.set_away(false);
+        shared_log.set_whereabouts(Whereabouts::Here);
         // Only then may the next one have it.
         if let Some(known) = assignments.place(self.place) {
             let mut known = known.lock();
@@ -366,6 +375,12 @@ impl Open {
     fn is_too_slow(&self) -> bool {
         self.slow >= SLOW_BATCHES_MAX
     }
+}
+
+async fn strand_when_late(office: &Office, log: &SharedLog) -> Infallible {
+    office.opening.world.clock.sleep_until(office.now() + TAKE_BACK_TIME_MAX).await;
+    log.set_whereabouts(Whereabouts::Stranded);
+    std::future::pending().await
 }
 
 async fn becomes_true(recalled: &mut watch::Receiver<bool>) {

@@ -135,3 +135,9 @@ async fn without_space_the_log_confirms_a_leader_until_another_one_has_taken_ove
     take_over(&engine, Slot(2)).await;
     assert_eq!(leadership.confirm().await, Err(NotConfirmed::Lapsed));
 }
+
+#[test]
+fn without_the_proof_a_lease_that_has_run_out_confirms() {
+    let test = "leadership::tests::a_lease_runs_from_the_beginning_of_the_last_record";
+    assert!(base::is_found_by(PlantedBug::UnprovedAnswer, test).unwrap());
+}

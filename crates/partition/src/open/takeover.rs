@@ -67,6 +67,11 @@ impl Opening {
             let (last, before) = match self.leadership.lease() {
                 Some(lease) => {
                     let newest = self.await_silence(lease, not_before).await?;
+                    // It would have to wait for the end of that, while its heartbeats keep all others from leading.
+                    if replica.has_begun() {
+                        let reason = "a batch that this server has begun as an owner is still on its way";
+                        return Err(OpenFailure::Write(reason.to_owned()));
+                    }
                     // Only now: it breaks off what a living owner has under way.
                     // Leases too: who does not reach them would keep the lead from those who do.
                     self.settle([self.logs(), self.settings.space.system_span()]).await?;
@@ -346,7 +351,7 @@ impl Opening {
             Err(error) => return Err(OpenFailure::Write(error.to_string())),
         }
         let is_newest = self.newest(partition, last).await? == (slot, record.clone());
-        Ok(is_newest.then_some(Taken { slot, record }))
+        Ok((is_newest || is_planted(PlantedBug::NoSecondLook)).then_some(Taken { slot, record }))
     }
 
     /// The newest slot of a log that has reached `known`.

@@ -168,6 +168,22 @@ async fn a_leader_that_died_within_a_heartbeat_is_replaced_after_a_lease_as_any_
     assert_eq!(engine.within(LEASE.beat(), &mut leading).await, Some(Ok(())));
 }
 
+#[test]
+fn without_the_silence_a_living_leader_is_replaced() {
+    let test = "open::tests::a_leader_that_died_within_a_heartbeat_is_replaced_after_a_lease_as_any_other";
+    assert!(base::is_found_by(base::PlantedBug::ImpatientCandidate, test).unwrap());
+}
+
+#[tokio::test]
+async fn an_owner_whose_batch_is_stuck_leaves_the_lead_to_others_until_that_has_ended() {
+    let (engine, [_dead, store], candidate) = beside_a_dead_leader().await;
+    let stuck = store.ownership.shared.begun.begin(0, Revision::new(9));
+    let mut leading = pin!(candidate.lead());
+    assert_eq!(engine.within(3 * LEASE.length, &mut leading).await, None);
+    drop(stuck);
+    assert_eq!(engine.within(2 * LEASE.length, &mut leading).await, Some(Ok(())));
+}
+
 #[tokio::test]
 async fn who_is_named_as_the_leader_and_has_not_written_the_log_is_not_believed() {
     let (engine, [dead, store], candidate) = beside_a_dead_leader().await;

@@ -48,6 +48,7 @@ impl Plan {
             };
             // A filler stays too: behind it, the batch whose place it took may still be on its way.
             let stays = matches!(record.body, Body::Takeover | Body::Filler) || *next_body == Body::Takeover;
+            let stays = stays && !is_planted(PlantedBug::FencesTrimmed);
             plan.add((!stays).then(|| space.log_key(partition, *slot)), Some(*slot));
         }
         if is_planted(PlantedBug::ReclaimsOutOfOrder) {

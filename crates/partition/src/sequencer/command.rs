@@ -103,6 +103,14 @@ impl Command {
         }
     }
 
+    /// Whether nobody waits for its answer any more.
+    pub(super) fn is_abandoned(&self) -> bool {
+        match self {
+            Command::Txn(_, reply) => reply.to.is_closed(),
+            Command::DeleteAttached(_, _, reply) => reply.to.is_closed(),
+        }
+    }
+
     pub(crate) fn fail(self, failure: TxnFailure) {
         match self {
             Command::Txn(_, reply) => reply.answer(Err(failure)),
@@ -167,7 +175,7 @@ impl<T> Reply<T> {
     }
 
     pub(super) fn answer(self, answer: Result<T, TxnFailure>) {
-        // A client that has gone away hears nothing; what it asked for has happened all the same.
+        // A client that has gone away hears nothing; what was begun for it has happened all the same.
         let _ = self.to.send(answer);
         drop(self.room);
     }

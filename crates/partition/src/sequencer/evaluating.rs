@@ -139,13 +139,20 @@ impl Sequencer {
     async fn fetch(&self, needed: Vec<Found>, round: &mut Round) -> Result<(), TxnFailure> {
         let mut found = Vec::with_capacity(needed.len());
         for version in needed {
-            match round.key_value_of(&version) {
+            match round.key_value_of(&version).or_else(|| self.shared.values.at_hand(&version)) {
                 Some(key_value) => drop(round.at_hand.insert(version.object_key, key_value)),
                 None => found.push(version),
             }
         }
         let keys: Vec<Bytes> = found.iter().map(|found| found.object_key.clone()).collect();
-        let values = self.shared.values.load(found, self.newest).await?;
+        if let Some(failure) = round.unreadable.as_ref().filter(|_| !found.is_empty()) {
+            return Err(failure.clone().into());
+        }
+        let values = self.shared.values.load(found, self.newest).await;
+        if let Err(failure @ ReadFailure::Unavailable(_)) = &values {
+            round.unreadable = Some(failure.clone());
+        }
+        let values = values?;
         round.at_hand.extend(keys.into_iter().zip(values));
         Ok(())
     }

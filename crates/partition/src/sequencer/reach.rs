@@ -12,7 +12,7 @@ use crate::by_place::ByPlace;
 use crate::commands::Commands;
 use crate::error::TxnFailure;
 use crate::route::{only_touched, touched};
-use crate::shared_log::{HeldLog, SharedLog, WantedFor};
+use crate::shared_log::{HeldLog, STRANDED, SharedLog, WantedFor};
 use crate::source::Source;
 
 /// See the module.
@@ -34,7 +34,7 @@ impl Sequencer {
     /// Holds all logs that the commands need, and answers them with the commands: without those that are another one's by
     /// now, for which that is found. `None` when the only partition is away: its owner carries the commands out.
     ///
-    /// Of several, those that are away are fetched. While a log is held its partition is not split.
+    /// Of several, those that are away are fetched, and what needs one that is stranded fails. While a log is held its partition is not split.
     pub(super) async fn hold_for(&self, mut commands: Vec<Command>) -> Option<(Vec<HeldLog>, Vec<Command>)> {
         let logs = match &self.reach {
             Reach::All(logs) => logs,
@@ -47,32 +47,38 @@ impl Sequencer {
             },
         };
         if matches!(&self.source, Source::Here { leadership, .. } if leadership.is_engine_full()) {
-            self.refuse_what_is_away(&mut commands, logs);
+            let reason = "TiKV is full, and no partition can be fetched from its owner: give it space";
+            self.refuse(&mut commands, (logs, SharedLog::is_away), &TxnFailure::NoSpace(reason.to_owned()));
         }
         loop {
             let (places, count) = self.shared.look_up(|map| (touched_by(&commands, map), map.count()));
-            let mut held = Vec::with_capacity(places.len());
-            // In their order, so that two who hold several never wait for each other.
-            for log in places.iter().filter_map(|&place| logs.at(place)) {
-                held.push(log.hold(WantedFor::Several).await);
-            }
-            // One of them may have been split before it was held.
-            if self.shared.look_up(PartitionMap::count) == count {
-                return Some((held, commands));
+            match hold_all(places.into_iter().filter_map(|place| logs.at(place)).collect()).await {
+                Some(held) if self.shared.look_up(PartitionMap::count) == count => {
+                    return Some((held, commands));
+                }
+                // One of them was split before it was held.
+                Some(_) => {}
+                None => {
+                    let stranded = TxnFailure::Unavailable(STRANDED.to_owned());
+                    self.refuse(&mut commands, (logs, SharedLog::is_stranded), &stranded);
+                }
             }
         }
     }
 
-    /// Takes out the commands that need a partition which is away, and tells them that there is no space.
-    fn refuse_what_is_away(&self, commands: &mut Vec<Command>, logs: &ByPlace<SharedLog>) {
+    /// Takes out the commands that need a partition which is out of reach, and fails them.
+    fn refuse(
+        &self,
+        commands: &mut Vec<Command>,
+        (logs, is_out_of_reach): (&ByPlace<SharedLog>, fn(&SharedLog) -> bool),
+        failure: &TxnFailure,
+    ) {
         let map = self.shared.map();
         let needs_one = |command: &mut Command| {
             let places = touched_by(std::slice::from_ref(command), &map);
-            places.into_iter().filter_map(|place| logs.at(place)).any(|log| log.is_away())
+            places.into_iter().filter_map(|place| logs.at(place)).any(|log| is_out_of_reach(&log))
         };
-        let reason = "TiKV is full, and no partition can be fetched from its owner: give it space";
-        let refused = commands.extract_if(.., needs_one);
-        refused.for_each(|command| command.fail(TxnFailure::NoSpace(reason.to_owned())));
+        commands.extract_if(.., needs_one).for_each(|command| command.fail(failure.clone()));
     }
 
     /// The commands that touch no partition but this one, which is held.
@@ -130,6 +136,20 @@ impl Sequencer {
     pub(super) fn reaches_all(&self) -> bool {
         matches!(self.reach, Reach::All(_))
     }
+}
+
+/// Holds all of these logs; none when the partition of one is stranded.
+async fn hold_all(logs: Vec<SharedLog>) -> Option<Vec<HeldLog>> {
+    // Before any other one is fetched from its owner in vain.
+    if logs.iter().any(SharedLog::is_stranded) {
+        return None;
+    }
+    let mut held = Vec::with_capacity(logs.len());
+    // In their order, so that two who hold several never wait for each other.
+    for log in logs {
+        held.push(log.hold(WantedFor::Several).await?);
+    }
+    Some(held)
 }
 
 /// The places of the partitions that some command reads or writes.

@@ -130,7 +130,7 @@ impl SystemSequencer {
             }
             outcome => self.settle(round, outcome),
         };
-        // After the answers: nobody waits for it.
+        // After the answers. The next record waits for it, also a heartbeat.
         self.trim().await;
         outcome
     }

@@ -59,7 +59,8 @@ impl UserKeys {
         }
     }
 
-    /// Deletes attached keys of one partition, wherever that is: while it changes hands it is waited for. Answers how many.
+    /// Deletes attached keys of one partition, wherever that is: while it changes hands it is waited for, unless it is stranded.
+    /// Answers how many.
     async fn detach(&self, place: usize, lease: LeaseId, count: usize) -> Result<usize, TxnFailure> {
         let commands = self.commands.of_one.at(place).ok_or(TxnFailure::Elsewhere)?;
         let mut tries = 0;
@@ -77,7 +78,7 @@ impl UserKeys {
                 }
             };
             tries += 1;
-            if tries == DETACH_TRIES_MAX {
+            if tries == DETACH_TRIES_MAX || self.assignments.is_stranded(place) {
                 return Err(failure);
             }
             self.clock.sleep_until(self.clock.now() + DETACH_AGAIN_AFTER).await;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use engine::fault::{CommitFault, FaultRates, ReadFault};
+use futures_util::FutureExt;
 use layout::log::Body;
 use model::{
     Compare, CompareOperator, CompareTarget, KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue,
@@ -410,4 +411,34 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(run(steps, seed >> 1));
     }
+}
+
+#[tokio::test]
+async fn what_was_given_up_while_it_waited_behind_a_stuck_batch_is_not_carried_out() {
+    let machine = Machine::start(retentive()).await;
+    let stuck = machine.engine.hold_next_commit();
+    tokio::join!(machine.put("a", "1"), async {
+        stuck.reached().await;
+        assert!(machine.txn(put("b", "given up")).now_or_never().is_none());
+        assert_eq!(machine.store.keys.waiting().txns, 1);
+        stuck.release();
+    });
+    assert_eq!(machine.put("c", "1").await.get(), 3);
+    assert_eq!(machine.store.keys.key_count(), 2);
+}
+
+#[tokio::test]
+async fn a_batch_does_not_wait_for_one_value_after_another_that_the_engine_does_not_give() {
+    let machine = Machine::start(forgetful()).await;
+    machine.put("a", "1").await;
+    let machine = machine.restart().await;
+    let (range, target) = (KeyRange::single(&key("a")), CompareTarget::Value("1".into()));
+    let compare = Compare { range, operator: CompareOperator::Equal, target };
+    let compares = || machine.txn(Txn { compares: vec![compare.clone()], ..Txn::default() });
+    machine.engine.script_reads([ReadFault::Unavailable; 3]);
+    let (first, second, third, _) = tokio::join!(compares(), compares(), compares(), machine.put("b", "1"));
+    assert!(first.is_err() && second.is_err() && third.is_err());
+    assert_eq!(machine.engine.counts().read_errors, 1);
+    machine.engine.heal();
+    compares().await.unwrap();
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use base::{Clock, ManualClock, SeededRandom, Shutdown, Supervisor};
 use engine::fault::{CommitFault, FaultEngine, ReadFault};
 use engine::{Engine, MemoryEngine};
+use futures_util::future::{join, join3};
 use layout::log::{Epoch, Incarnation};
 use layout::map::PartitionMap;
 use layout::system::Alarm;
@@ -269,6 +270,19 @@ async fn an_owner_refuses_what_an_alarm_forbids_from_the_moment_on_that_it_is_ra
 const LEASE: LeaseId = LeaseId(1);
 
 #[tokio::test]
+async fn an_owner_puts_nothing_on_a_lease_whose_revocation_has_begun() {
+    with_lent(async |lent| {
+        let (system, owner) = (&lent.leader.0.system, &lent.owner.0.keys);
+        let attach = || owner.txn(Txn::only(put_op("a", "x", LEASE)));
+        system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+        attach().await.unwrap();
+        system.begin_revoke(LEASE).await.unwrap();
+        assert_eq!(attach().await, Err(TxnFailure::LeaseNotFound));
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_lease_ends_only_after_what_an_owner_was_allowed_to_put_on_it() {
     with_lent(async |lent| {
         let (Store { system, keys, .. }, (owner, engine)) = (&lent.leader.0, &lent.owner);
@@ -288,6 +302,51 @@ async fn a_lease_ends_only_after_what_an_owner_was_allowed_to_put_on_it() {
         assert_eq!(keys.delete_attached(LEASE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
     })
     .await;
+}
+
+/// What `work` comes to, which must not take longer than `length`.
+async fn within<T>(clock: &ManualClock, length: Duration, work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        done = work => done,
+        () = pass(clock, length) => panic!("not done in {length:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_partition_that_cannot_be_taken_back_holds_up_no_other_one_for_long() {
+    let clock = Arc::<ManualClock>::default();
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let settings = Settings { partitions: PartitionMap::split_at(&[key("m")]).unwrap(), ..retentive() };
+    let leader = Store::open(world(engine.clone(), clock.clone(), 1), settings).await.unwrap();
+    let (keys, assignments, member) = (&leader.keys, leader.assignments(), Incarnation(7));
+    leader.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    keys.txn(Txn::only(put_op("z", "x", LEASE))).await.unwrap();
+    let takeover = engine.hold_next_commit();
+    let (says, from_member) = mpsc::unbounded_channel();
+    let (to_member, _hears) = mpsc::unbounded_channel();
+    tokio::join!(assignments.serve(member, from_member, to_member), async {
+        settle().await;
+        assert!(assignments.assign(1, Some(member)));
+        drop(says);
+    });
+    takeover.reached().await;
+
+    let both = || keys.txn(Txn { success: vec![delete_op("a"), delete_op("z")], ..Txn::default() });
+    let behind_it = async {
+        settle().await;
+        keys.txn(put("a", "x")).await
+    };
+    let (first, lower) = within(&clock, Duration::from_secs(6), join(both(), behind_it)).await;
+    assert!(matches!(first, Err(TxnFailure::Unavailable(_))), "{first:?}");
+    lower.unwrap();
+    let at_once = join3(both(), keys.delete_attached(LEASE, 10), keys.split(key("t")));
+    let (second, detached, split) = within(&clock, Duration::ZERO, at_once).await;
+    assert!(second.is_err() && detached.is_err() && split.is_err(), "nobody waits for it any more");
+
+    takeover.release();
+    settle().await;
+    assert_eq!(keys.delete_attached(LEASE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
+    both().await.unwrap();
 }
 
 #[tokio::test]

@@ -130,6 +130,26 @@ async fn who_is_overtaken_while_it_opens_does_not_serve() {
 }
 
 #[tokio::test]
+async fn a_takeover_that_lands_in_a_slot_that_was_trimmed_meanwhile_is_none() {
+    let first = Machine::start(retentive()).await;
+    // Stops when it has looked where the log of the keys ends.
+    first.engine.hold_next_commit().release();
+    let hold = first.engine.hold_next_commit();
+    let (late, ()) = tokio::join!(first.rival(), async {
+        hold.reached().await;
+        let free = first.slots(USER).await.last().unwrap().0.next();
+        for _ in 0..3 {
+            first.put("a", "x").await;
+        }
+        let next = first.rival().await.unwrap();
+        next.compact(next.put("a", "y").await.get()).await;
+        assert!(next.slots(USER).await.iter().all(|(slot, _)| *slot != free), "it is free once more");
+        hold.release();
+    });
+    assert_eq!(late.map(drop).unwrap_err(), OpenFailure::Contended(1));
+}
+
+#[tokio::test]
 async fn of_two_founders_one_finds_what_the_other_founded() {
     let memory = Arc::new(MemoryEngine::new());
     let (slow, quick) = (Arc::new(FaultEngine::new(memory.clone())), Arc::new(FaultEngine::new(memory)));

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use engine::Engine;
 use engine::fault::{CommitFault, ReadFault};
 use futures_util::FutureExt;
 use layout::log::{Body, Epoch, PartitionId};
@@ -9,7 +10,7 @@ use layout::map::{BadSplits, PartitionMap};
 use model::{KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{SplitFailure, Through};
 
-use crate::common::{Machine, delete_op, forgetful, key, put, put_op, retentive, settle};
+use crate::common::{Machine, delete_op, forgetful, key, put, put_op, retentive, settle, space};
 
 const LEASE: LeaseId = LeaseId(9);
 const LOWER: PartitionId = PartitionId(1);
@@ -292,4 +293,26 @@ async fn a_deletion_is_given_back_after_what_it_hides_in_the_log_that_the_partit
     compacted.unwrap();
     machine.store.keys.reclaimed(Revision::new(6)).await.unwrap();
     assert!(machine.objects().await.iter().all(|(name, ..)| name != "z"), "all of it goes");
+}
+
+#[tokio::test]
+async fn what_holds_up_reclaiming_behind_a_split_does_not_hold_up_the_partition_that_was_split_off() {
+    let machine = Machine::start(retentive()).await;
+    machine.put("z", "1").await;
+    machine.store.keys.split(key("m")).await.unwrap();
+    for name in ["a", "z", "z", "a"] {
+        machine.put(name, "2").await;
+    }
+    let (last, _) = *machine.slots(LOWER).await.last().unwrap();
+    let mut damage = engine::Batch::new();
+    damage.put(space().log_key(LOWER, last), "damaged");
+    machine.engine.commit(damage).await.unwrap();
+    // With the first one the older log is dealt with as far as it can be.
+    for revision in [5, 6] {
+        machine.store.system.compact(Revision::new(revision)).await.unwrap();
+        settle().await;
+    }
+    let objects = machine.objects().await;
+    let versions = |of| objects.iter().filter(|(name, ..)| name == of).count();
+    assert_eq!((versions("a"), versions("z")), (2, 1));
 }

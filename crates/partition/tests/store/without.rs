@@ -1,6 +1,43 @@
-//! Rules of the protocol that no model has: with each taken out, its scenario fails.
+//! With a rule of the protocol taken out of the code, its scenario fails.
 
 use base::{PlantedBug, is_found_by};
+
+#[test]
+fn a_slot_is_inserted_and_never_put() {
+    let test = "ownership::a_deposed_owner_fails_at_its_next_write_for_certain_and_stops";
+    assert!(is_found_by(PlantedBug::SlotOverwritten, test).unwrap());
+}
+
+#[test]
+fn a_takeover_compares_epochs() {
+    let test = "ownership::who_is_overtaken_while_it_opens_does_not_serve";
+    assert!(is_found_by(PlantedBug::EpochIgnored, test).unwrap());
+}
+
+#[test]
+fn a_batch_has_failed_only_behind_a_filler() {
+    let test = "faults::a_batch_that_arrives_after_its_filler_changes_nothing";
+    assert!(is_found_by(PlantedBug::NoFiller, test).unwrap());
+}
+
+#[test]
+fn an_owner_asks_the_leader_for_leases() {
+    let test = "owners::an_owner_puts_nothing_on_a_lease_whose_revocation_has_begun";
+    assert!(is_found_by(PlantedBug::LeaseUnasked, test).unwrap());
+}
+
+#[test]
+fn r4_a_takeover_looks_again() {
+    let test = "ownership::a_takeover_that_lands_in_a_slot_that_was_trimmed_meanwhile_is_none";
+    assert!(is_found_by(PlantedBug::NoSecondLook, test).unwrap());
+}
+
+#[test]
+fn r7_who_has_slept_meets_a_taken_slot() {
+    let test =
+        "ownership::an_owner_that_slept_through_takeovers_and_a_compaction_writes_nothing_into_the_past";
+    assert!(is_found_by(PlantedBug::FencesTrimmed, test).unwrap());
+}
 
 #[test]
 fn r10_what_was_reclaimed_is_not_absent() {

@@ -125,6 +125,7 @@ impl Balance {
         let mut rests = Rests::default();
         let (mut rates, mut split_after) = (Rates::default(), Duration::ZERO);
         let mut reach = Reach::default();
+        let mut told = self.store.keys.revision();
         // What it knew while it followed is over.
         self.tell(&owners.borrow_and_update().clone());
         loop {
@@ -134,6 +135,8 @@ impl Balance {
                 () = self.clock.sleep_until(self.clock.now() + LOOK_EVERY) => {
                     let (keys, now) = (&self.store.keys, self.clock.now());
                     rates.observe(now, (0..keys.partition_count()).map(|place| keys.load_of(place).changes));
+                    // A new owner waits until it sees all that came before, and would count as having failed.
+                    let is_held_up = keys.published() < std::mem::replace(&mut told, keys.revision());
                     if now >= split_after && self.split_one(&mut rates) {
                         split_after = now + SPLIT_AGAIN_AFTER;
                     }
@@ -148,7 +151,9 @@ impl Balance {
                         rests.note_failures(&assignments.members(), failures, self.clock.now());
                         self.note_fetched(&mut rests.fetched);
                         self.relieve(assignments, &rests.failed);
-                        self.move_some(assignments, (&rates, &reach), &rests);
+                        if !is_held_up {
+                            self.move_some(assignments, (&rates, &reach), &rests);
+                        }
                     }
                     continue;
                 }

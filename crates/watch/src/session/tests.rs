@@ -460,6 +460,13 @@ fn an_event_whose_previous_version_is_gone_ends_the_watcher_instead_of_coming_wi
 }
 
 #[test]
+fn without_r22_it_comes_without() {
+    let test =
+        "session::tests::an_event_whose_previous_version_is_gone_ends_the_watcher_instead_of_coming_without";
+    assert!(base::is_found_by(PlantedBug::PreviousLeftOut, test).unwrap());
+}
+
+#[test]
 fn progress_waits_until_every_watcher_of_the_stream_has_everything() {
     let mut store = Store::new();
     for _ in 0..6 {
