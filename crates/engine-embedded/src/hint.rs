@@ -2,7 +2,6 @@
 //! reads keys and positions only. A hint repeats what its segment says; one that is missing or damaged is made
 //! again from the segment.
 
-use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
@@ -23,10 +22,6 @@ const BLOCK_HEADER_LEN: usize = 8;
 const BLOCK_BYTES: usize = 64 << 10;
 /// The largest block that is believed: one entry may be larger than a block by its key.
 const BLOCK_BYTES_MAX: usize = (1 << 30) + BLOCK_BYTES;
-/// So many bytes of a key are sorted by as words. Keys that are still alike then are compared: they may be equal, and very long.
-const SORTED_BY_WORDS: usize = 128;
-/// And so are those of so few records, for which another pass would cost more.
-const FEW_RECORDS: usize = 8;
 /// How the name begins under which a hint is written before it is complete.
 pub(crate) const HINT_PREFIX: &str = "hint-";
 
@@ -78,8 +73,6 @@ struct Packed {
     /// Where the record is: of two with one number the later counts.
     position: u32,
     kind: ItemKind<()>,
-    /// Those bytes of its key by which it is being sorted.
-    word: u64,
 }
 
 impl Packed {
@@ -144,43 +137,21 @@ impl Gather {
                     ItemKind::Deletion { first, last }
                 }
             };
-            let key_len = record.key.len() as u32;
-            packed.push(Packed { start, key_len, seq: record.seq, position, kind, word: 0 });
+            packed.push(Packed { start, key_len: record.key.len() as u32, seq: record.seq, position, kind });
         })
     }
 
     /// The newest record of each key, sorted.
     pub(crate) fn finish(self) -> Items {
         let Items { bytes, mut packed } = self.0;
-        sort(&mut packed, &bytes);
+        // The newest first among equals, which are then dropped.
+        packed.sort_unstable_by(|one, other| {
+            let newer = (other.seq, other.position).cmp(&(one.seq, one.position));
+            one.key(&bytes).cmp(other.key(&bytes)).then(newer)
+        });
         packed.dedup_by(|later, kept| later.key(&bytes) == kept.key(&bytes));
         Items { bytes, packed }
     }
-}
-
-/// Sorts by key, and the newest first among equals.
-///
-/// Keys begin alike and lie all over `bytes`, so most of a comparison is fetching what decides nothing. This is a radix sort
-/// from the front instead, with digits of eight bytes: each is fetched once, and only while it matters.
-fn sort(packed: &mut [Packed], bytes: &[u8]) {
-    let mut runs = vec![(packed, 0)];
-    while let Some((run, sorted_len)) = runs.pop() {
-        if run.len() <= FEW_RECORDS || sorted_len >= SORTED_BY_WORDS {
-            run.sort_unstable_by_key(|item| (item.key(bytes), Reverse((item.seq, item.position))));
-            continue;
-        }
-        run.iter_mut().for_each(|item| item.word = word_at(item.key(bytes), sorted_len));
-        run.sort_unstable_by_key(|item| item.word);
-        let alike = run.chunk_by_mut(|one, other| one.word == other.word).filter(|run| run.len() > 1);
-        runs.extend(alike.map(|run| (run, sorted_len + size_of::<u64>())));
-    }
-}
-
-/// The eight bytes of `key` from `at` on, with zeros for those that it lacks: no key has a lower word than one before it.
-fn word_at(key: &[u8], at: usize) -> u64 {
-    let rest = key.get(at..).unwrap_or_default();
-    let padded = || std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0));
-    u64::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(padded))
 }
 
 /// Hands each record of a frame to `each`, with its position in the segment.
@@ -417,32 +388,4 @@ fn take<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], BadHint> {
     let (taken, rest) = bytes.split_at_checked(len).ok_or(BadHint)?;
     *bytes = rest;
     Ok(taken)
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// Keys that are equal, differ only by zeros at their end, or only behind what is sorted by words.
-    fn key() -> impl Strategy<Value = Vec<u8>> {
-        let end = prop::collection::vec(prop::sample::select(vec![0, 1, 255]), 0..4);
-        (prop::sample::select(vec![0, 6, 15, SORTED_BY_WORDS - 1]), end)
-            .prop_map(|(len, end)| [vec![1; len], end].concat())
-    }
-
-    proptest! {
-        #[test]
-        fn records_are_sorted_by_key_and_the_newest_first(records in prop::collection::vec((key(), 0..3_u64), 0..400)) {
-            let (mut bytes, mut packed) = (Vec::new(), Vec::new());
-            for ((key, seq), position) in records.into_iter().zip(0..) {
-                let (start, key_len, kind) = (bytes.len() as u32, key.len() as u32, ItemKind::default());
-                packed.push(Packed { start, key_len, seq, position, kind, word: 0 });
-                bytes.extend(key);
-            }
-            sort(&mut packed, &bytes);
-            prop_assert!(packed.is_sorted_by_key(|item| (item.key(&bytes), Reverse((item.seq, item.position)))));
-        }
-    }
 }

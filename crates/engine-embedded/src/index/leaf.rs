@@ -149,7 +149,7 @@ impl Leaf {
             // Growth in small exact steps: most leaves are near their final size, and doubling would cost more
             // memory than the entries.
             if new_len > self.data.capacity() {
-                self.data.reserve_exact(new_len - old_len + new_len / 8);
+                self.data.reserve_exact(new_len - old_len + 128);
             }
             self.data.resize(new_len, 0);
         }
@@ -175,14 +175,11 @@ impl Leaf {
 
     /// Appends entries of `other`, whose keys all start with this leaf's prefix and sort behind its entries.
     fn extend(&mut self, other: &Leaf, range: std::ops::Range<usize>) {
-        let unshared = other.prefix().get(self.prefix_len..).unwrap_or_default();
-        let shared_len = self.prefix_len.saturating_sub(other.prefix_len);
+        let mut key = Vec::new();
         for at in range {
-            let (suffix, payload) = other.entry(at);
-            let suffix = &suffix[shared_len..];
+            other.key_into(at, &mut key);
             self.offsets.push(self.data.len() as u32);
-            put_varint(&mut self.data, (unshared.len() + suffix.len()) as u64);
-            [unshared, suffix, payload].iter().for_each(|part| self.data.extend_from_slice(part));
+            encode(&mut self.data, &key[self.prefix_len..], other.payload(at));
         }
     }
 
@@ -215,12 +212,10 @@ impl Leaf {
         }
         let first = self.key(range.start);
         leaf.prefix_len = shared_len(&first, &self.key(range.end - 1));
-        let entries_len = self.span(range.end - 1).1 - self.span(range.start).0;
-        let shared_more = (leaf.prefix_len - self.prefix_len) * range.len();
-        leaf.data.reserve_exact(leaf.prefix_len + entries_len - shared_more);
         leaf.data.extend_from_slice(&first[..leaf.prefix_len]);
-        leaf.offsets.reserve_exact(LEAF_ENTRIES_MAX + 1);
+        leaf.offsets.reserve_exact(range.len());
         leaf.extend(self, range);
+        leaf.data.shrink_to_fit();
         leaf
     }
 
@@ -257,7 +252,5 @@ fn encode(out: &mut impl BufMut, suffix: &[u8], payload: &[u8]) {
 
 /// The number of bytes that two keys share at their start.
 pub(crate) fn shared_len(one: &[u8], other: &[u8]) -> usize {
-    let words = one.as_chunks::<8>().0.iter().zip(other.as_chunks::<8>().0);
-    let whole = 8 * words.take_while(|(one, other)| one == other).count();
-    whole + one[whole..].iter().zip(&other[whole..]).take_while(|(one, other)| one == other).count()
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
