@@ -144,16 +144,18 @@ impl Sequencer {
                 None => found.push(version),
             }
         }
-        let keys: Vec<Bytes> = found.iter().map(|found| found.object_key.clone()).collect();
-        if let Some(failure) = round.unreadable.as_ref().filter(|_| !found.is_empty()) {
+        if found.is_empty() {
+            return Ok(());
+        }
+        if let Some(failure) = &round.unreadable {
             return Err(failure.clone().into());
         }
+        let keys: Vec<Bytes> = found.iter().map(|found| found.object_key.clone()).collect();
         let values = self.shared.values.load(found, self.newest).await;
         if let Err(failure @ ReadFailure::Unavailable(_)) = &values {
             round.unreadable = Some(failure.clone());
         }
-        let values = values?;
-        round.at_hand.extend(keys.into_iter().zip(values));
+        round.at_hand.extend(keys.into_iter().zip(values?));
         Ok(())
     }
 

@@ -26,7 +26,7 @@ pub(super) fn border(mut keys: Vec<Bytes>) -> Option<Key> {
     let count = keys.len();
     let is_fair = |below: usize| below.min(count - below) * SHARE_MIN_ONE_IN >= count;
     let neighbours = keys.iter().zip(keys.iter().skip(1)).zip(1..);
-    let borders = neighbours.filter(|((lower, upper), below)| lower != upper && is_fair(*below));
+    let borders = neighbours.filter(|(_, below)| is_fair(*below));
     let ranked = borders.filter_map(|((lower, upper), below)| {
         let border = highest_between(lower, upper)?;
         Some((depth(&border), below.abs_diff(count / 2), border))
