@@ -18,6 +18,7 @@ const Usage = `  /split?key=K                    a region begins at K
   /advance?ms=N                   PD's clock moves on
   /safepoint                      below which timestamp old versions are forgotten
   /pd9                            PD keeps safe points as from 9.0 on
+  /async?key=K                    a lock on K is listed as that of an async commit
   /member?url=URL                 PD names a second member, which is whatever listens there
   /silence                        whoever gets timestamps hears nothing more, unless it connects anew
   /inject?method=M&kind=K[&count=N][&skip=N][&ms=N][&region=ID]
@@ -66,6 +67,7 @@ func (c *cluster) admin() http.Handler {
 		defer c.gc.mu.Unlock()
 		c.gc.asPD9 = true
 	})
+	mux.HandleFunc("/async", func(_ http.ResponseWriter, r *http.Request) { c.asyncKeys.Store(r.FormValue("key"), true) })
 	mux.HandleFunc("/member", func(_ http.ResponseWriter, r *http.Request) { c.follower.Store(new(r.FormValue("url"))) })
 	mux.HandleFunc("/silence", func(http.ResponseWriter, *http.Request) { c.silenced.Add(1) })
 	mux.HandleFunc("/inject", c.inject)

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"sync"
 	"sync/atomic"
 
 	"github.com/pingcap/kvproto/pkg/metapb"
@@ -22,6 +23,8 @@ type cluster struct {
 	follower atomic.Pointer[string]
 	// silenced counts how often the streams that give timestamps fell silent. Later ones speak.
 	silenced atomic.Int64
+	// asyncKeys has the keys whose locks are listed as those of async commits, which are declined here.
+	asyncKeys sync.Map
 }
 
 func newCluster(client *testutils.MockClient, regions *testutils.MockCluster) *cluster {
