@@ -236,6 +236,10 @@ impl Engine for FaultEngine {
         self.inner.split_points(range, pieces).await
     }
 
+    async fn time(&self) -> Result<Duration, ReadError> {
+        self.inner.time().await
+    }
+
     async fn settle(&self, spans: &[KeySpan]) -> Result<(), ReadError> {
         self.shared.meet_read_fault().await?;
         self.inner.settle(spans).await
