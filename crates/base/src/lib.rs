@@ -5,16 +5,20 @@
 //! put its own in their place. It must never depend on another crate of the project.
 
 mod clock;
+mod long_work;
 mod others_first;
 mod outbox;
+mod own_task;
 mod planted;
 mod random;
 mod tasks;
 mod trace;
 
 pub use clock::{Clock, ManualClock, SystemClock, time_of_day};
+pub use long_work::without_holding_up;
 pub use others_first::OthersFirst;
 pub use outbox::{Connected, Outbox, outbox};
+pub use own_task::in_own_task;
 #[cfg(feature = "planted-by-environment")]
 pub use planted::is_found_by;
 #[cfg(feature = "planted")]

@@ -2,10 +2,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base::in_own_task;
 use bytes::Bytes;
 use engine::{ReadError, Scan, ScanPage, Snapshot};
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 
 use crate::queue::Request;
 use crate::read::{Files, Memory, Wanted, in_order};
@@ -106,16 +106,12 @@ async fn read<T: Send + 'static>(
     in_turn(shared.disk_reads.clone(), rest).await
 }
 
-/// Reads on a thread for blocking work, with one of `turns`.
-///
-/// The turn is waited for in a task of its own: it is given to who waits, whether that one is polled or not, and a stream whose client
-/// takes nothing is not.
+/// Reads on a thread for blocking work, with one of `turns`, also while the caller is not polled.
 async fn in_turn<T: Send + 'static>(
     turns: Arc<Semaphore>,
     read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
 ) -> Result<T, ReadError> {
-    let mut reading = JoinSet::new();
-    reading.spawn(async move {
+    let reading = in_own_task(async move {
         let turn = turns.acquire_owned().await;
         tokio::task::spawn_blocking(move || {
             // Also when nobody waits for it any more.
@@ -124,13 +120,9 @@ async fn in_turn<T: Send + 'static>(
         })
         .await
     });
-    match reading.join_next().await {
-        Some(Ok(Ok(read))) => read,
-        Some(Ok(Err(error)) | Err(error)) => {
-            Err(ReadError::Unavailable(format!("the read was given up: {error}")))
-        }
-        None => Err(ReadError::Unavailable("the read was not begun".to_owned())),
-    }
+    let given_up = |reason: String| ReadError::Unavailable(format!("the read was given up: {reason}"));
+    let read = reading.await.map_err(|stopped| given_up(stopped.to_string()))?;
+    read.map_err(|error| given_up(error.to_string()))?
 }
 
 /// How many of these values are read before others have their turn.

@@ -9,7 +9,8 @@
 //! - a [`Snapshot`] shows durable batches only, whole, and never changes;
 //! - batches of one caller that commits them one after another become visible in that order;
 //! - the outcome of a commit is told apart as [`CommitError`] says: nothing that may have happened is ever
-//!   reported as not having happened.
+//!   reported as not having happened;
+//! - a read whose future is kept but not polled, as that of a stream whose client takes nothing, holds up nobody else.
 
 mod batch;
 pub mod conformance;
