@@ -108,7 +108,7 @@ pub(crate) fn alone(key: &[u8]) -> KeySpan {
 }
 
 /// The first key behind `key`.
-fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);

@@ -86,8 +86,7 @@ impl TikvEngine {
 
     pub(crate) async fn present(&self) -> Result<TikvSnapshot, ReadError> {
         self.check_open()?;
-        let at = self.shared.timestamp().await.map_err(ReadError::Unavailable)?;
-        Ok(TikvSnapshot::new(Arc::clone(&self.shared), at))
+        self.shared.readers.carry_out(TikvSnapshot::present(self.shared.clone())).await
     }
 
     fn check_open(&self) -> Result<(), ReadError> {
@@ -105,7 +104,12 @@ impl Engine for TikvEngine {
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        self.present().await?.get_unchanging(keys).await
+        self.check_open()?;
+        let (shared, keys) = (self.shared.clone(), keys.to_vec());
+        self.shared
+            .readers
+            .carry_out(async move { TikvSnapshot::present(shared).await?.get_unchanging(&keys).await })
+            .await
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
@@ -145,7 +149,12 @@ impl Engine for TikvEngine {
         if is_planted(PlantedBug::ClockOfItsOwn) {
             return Ok(self.shared.config.clock.now());
         }
-        let now = self.shared.timestamp().await.map_err(ReadError::Unavailable)?;
+        let shared = self.shared.clone();
+        let now = self
+            .shared
+            .readers
+            .carry_out(async move { shared.timestamp().await.map_err(ReadError::Unavailable) })
+            .await?;
         Ok(Duration::from_millis(u64::try_from(now.physical).unwrap_or(0)))
     }
 

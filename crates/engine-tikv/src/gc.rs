@@ -108,6 +108,7 @@ impl Shared {
         let safe_point = wanted.min(least.safe_point);
         let held_by = (least.safe_point < wanted).then_some(least.service);
         let everything = KeySpan { start: Bytes::new(), end: None };
+        self.check_no_async_commit(&everything, &numbered(safe_point)).await?;
         if !is_planted(PlantedBug::CollectsOverLocks) {
             self.clear_locks(&everything, &numbered(safe_point)).await?;
         }

@@ -28,6 +28,7 @@ mod locks;
 mod pd;
 mod portion;
 mod read;
+mod readers;
 mod regions;
 mod retry;
 mod shared;

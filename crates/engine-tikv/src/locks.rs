@@ -8,7 +8,7 @@ use tikv_client::transaction::ResolveLocksOptions;
 use tikv_client::{Backoff, BoundRange, Key, ProtoLockInfo, Timestamp, TimestampExt};
 use tracing::debug;
 
-use crate::cursor::{alone, is_empty};
+use crate::cursor::{alone, is_empty, successor};
 use crate::error::{is_txn_not_found, text};
 use crate::limits::{CLEAR_TIME_MAX, CLEAR_WIDTH_MAX, LOCKS_PER_SCAN, READ_TIME_MAX, SETTLE_TIME_MAX};
 use crate::shared::{Shared, age, numbered};
@@ -33,11 +33,58 @@ impl Shared {
     /// Clears all locks in `span` of transactions that began at or before `until`: region by region, so that one in
     /// trouble does not undo the work on the others.
     pub(crate) async fn clear_locks(&self, span: &KeySpan, until: &Timestamp) -> Result<(), ReadError> {
+        let clear =
+            |piece| async move { self.clear_piece(&piece, until).await.map_err(ReadError::Unavailable) };
+        self.in_each_region(span, clear).await
+    }
+
+    /// Fails when an async commit that began at or before `until` has left a lock in `span`. Those are never Orlop's, and
+    /// `tikv-client` 0.4 may roll one back that was acknowledged, or commit a part of one.
+    pub(crate) async fn check_no_async_commit(
+        &self,
+        span: &KeySpan,
+        until: &Timestamp,
+    ) -> Result<(), ReadError> {
+        self.in_each_region(span, |mut rest| async move {
+            while let Some(last) = self.check_some_locks(&rest, until).await? {
+                rest.start = successor(&last);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// [`Shared::check_no_async_commit`] of the first locks in `span`. Answers the key of the last one when there may be more.
+    async fn check_some_locks(
+        &self,
+        span: &KeySpan,
+        until: &Timestamp,
+    ) -> Result<Option<Vec<u8>>, ReadError> {
+        let scan = || async { self.client.now().scan_locks(until, span_range(span), LOCKS_PER_SCAN).await };
+        let mut locks = self.again_while_it_helps(|| vec![span.clone()], scan).await?;
+        if let Some(lock) = locks.iter().find(|lock| lock.use_async_commit) {
+            return Err(ReadError::Unavailable(format!(
+                "another user of TiKV has left the lock of an async commit on the key {}: have it read that key, or leave \
+                 collecting to it (--tikv-gc hold), as always beside a TiDB",
+                lock.key.escape_ascii()
+            )));
+        }
+        // Where the region was split meanwhile, each part has answered with up to so many.
+        locks.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        let last = locks.into_iter().nth(LOCKS_PER_SCAN as usize - 1).map(|lock| lock.key);
+        Ok(last.filter(|last| span.end.as_ref().is_none_or(|end| successor(last) < end)))
+    }
+
+    /// Does `work` on each piece of `span` that lies in one region, on several at a time.
+    async fn in_each_region<W: Future<Output = Result<(), ReadError>>>(
+        &self,
+        span: &KeySpan,
+        work: impl Fn(KeySpan) -> W,
+    ) -> Result<(), ReadError> {
         let mut rest = Some(span.clone());
         while let Some(span) = rest {
             let pieces = self.pieces(&span, Direction::Forward, CLEAR_WIDTH_MAX).await?;
-            let clearing = pieces.iter().map(|piece| self.clear_piece(piece, until));
-            try_join_all(clearing).await.map_err(ReadError::Unavailable)?;
+            try_join_all(pieces.iter().cloned().map(&work)).await?;
             let reached = pieces.last().and_then(|piece| piece.end.clone());
             rest = reached.map(|start| KeySpan { start, end: span.end }).filter(|rest| !is_empty(rest));
         }

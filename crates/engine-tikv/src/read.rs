@@ -49,6 +49,16 @@ pub(crate) enum Failed {
     Error(ReadError),
 }
 
+impl From<Failed> for ReadError {
+    /// For who cannot ask for less.
+    fn from(failed: Failed) -> ReadError {
+        match failed {
+            Failed::TooLarge(reason) => ReadError::Unavailable(reason),
+            Failed::Error(error) => error,
+        }
+    }
+}
+
 impl Shared {
     /// A view of `tikv-client`. Made anew for each request: it remembers all that was read through it.
     fn view(&self, at: &Timestamp) -> Snapshot {
@@ -81,11 +91,7 @@ impl Shared {
             let mut view = self.view(at);
             async move { view.get(key.to_vec()).await }
         };
-        match self.again_while_it_helps(|| vec![alone(key)], read).await {
-            Ok(value) => Ok(value.map(Bytes::from)),
-            Err(Failed::TooLarge(reason)) => Err(ReadError::Unavailable(reason)),
-            Err(Failed::Error(error)) => Err(error),
-        }
+        Ok(self.again_while_it_helps(|| vec![alone(key)], read).await?.map(Bytes::from))
     }
 
     /// The records with these keys, which are in order, each once.
@@ -188,8 +194,7 @@ impl Shared {
                     self.portion.was_too_large(ask.limit);
                     ask.limit /= 2;
                 }
-                Err(Failed::TooLarge(reason)) => return Err(ReadError::Unavailable(reason)),
-                Err(Failed::Error(error)) => return Err(error),
+                Err(failed) => return Err(failed.into()),
             }
         }
     }
@@ -224,7 +229,7 @@ impl Shared {
 
     /// Reads until it works or the time is up. What was read, in `spans`, may be locked by transactions whose owners are
     /// gone: these are cleared on the way.
-    async fn again_while_it_helps<T, R>(
+    pub(crate) async fn again_while_it_helps<T, R>(
         &self,
         spans: impl Fn() -> Vec<KeySpan>,
         read: impl Fn() -> R,

@@ -10,6 +10,7 @@ use crate::error::{is_not_connected, text};
 use crate::limits::{READ_TIME_MAX, RENEW_AGAIN_AFTER};
 use crate::pd::Pd;
 use crate::portion::Portion;
+use crate::readers::Readers;
 use crate::regions::Regions;
 use crate::retry::Tries;
 use crate::unreached::Unreached;
@@ -19,6 +20,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) client: Client,
     pub(crate) pd: Arc<Pd>,
+    pub(crate) readers: Readers,
     pub(crate) regions: Regions,
     pub(crate) portion: Portion,
     pub(crate) unreached: Unreached,
@@ -37,6 +39,7 @@ impl Shared {
             config,
             client,
             pd,
+            readers: Readers::new(),
             regions: Regions::default(),
             portion: Portion::default(),
             unreached: Unreached::default(),

@@ -14,14 +14,17 @@ use crate::shared::Shared;
 
 /// The records as they were at a timestamp. Holds nothing on the cluster: after half of the time for which old versions
 /// are kept, it fails.
+#[derive(Clone)]
 pub(crate) struct TikvSnapshot {
     shared: Arc<Shared>,
     at: Timestamp,
 }
 
 impl TikvSnapshot {
-    pub(crate) fn new(shared: Arc<Shared>, at: Timestamp) -> TikvSnapshot {
-        TikvSnapshot { shared, at }
+    /// Of everything that was committed before the call.
+    pub(crate) async fn present(shared: Arc<Shared>) -> Result<TikvSnapshot, ReadError> {
+        let at = shared.timestamp().await.map_err(ReadError::Unavailable)?;
+        Ok(TikvSnapshot { shared, at })
     }
 
     /// The values of records that never change. One that is found is right however old the snapshot has become, so PD is asked
@@ -74,8 +77,7 @@ impl TikvSnapshot {
                     let (front, back) = keys.split_at(keys.len() / 2);
                     waiting.extend([back, front]);
                 }
-                Err(Failed::TooLarge(reason)) => return Err(ReadError::Unavailable(reason)),
-                Err(Failed::Error(error)) => return Err(error),
+                Err(failed) => return Err(failed.into()),
             }
         }
         Ok(pairs)
@@ -85,21 +87,39 @@ impl TikvSnapshot {
 #[async_trait]
 impl Snapshot for TikvSnapshot {
     async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        let value = self.shared.read_key(&self.at, key).await?;
-        self.shared.check_age(&self.at).await?;
-        Ok(value)
+        let (TikvSnapshot { shared, at }, key) = (self.clone(), key.to_vec());
+        self.shared
+            .readers
+            .carry_out(async move {
+                let value = shared.read_key(&at, &key).await?;
+                shared.check_age(&at).await?;
+                Ok(value)
+            })
+            .await
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        let values = self.values_of(keys).await?;
-        self.shared.check_age(&self.at).await?;
-        Ok(values)
+        let (snapshot, keys) = (self.clone(), keys.to_vec());
+        self.shared
+            .readers
+            .carry_out(async move {
+                let values = snapshot.values_of(&keys).await?;
+                snapshot.shared.check_age(&snapshot.at).await?;
+                Ok(values)
+            })
+            .await
     }
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
-        let mut cursor = Cursor::new(scan);
-        self.shared.fill(&self.at, &mut cursor, scan.values).await?;
-        self.shared.check_age(&self.at).await?;
-        Ok(cursor.finish())
+        let (TikvSnapshot { shared, at }, mut cursor, values) =
+            (self.clone(), Cursor::new(scan), scan.values);
+        self.shared
+            .readers
+            .carry_out(async move {
+                shared.fill(&at, &mut cursor, values).await?;
+                shared.check_age(&at).await?;
+                Ok(cursor.finish())
+            })
+            .await
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use base::{Clock, SystemClock};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Engine};
+use futures_util::FutureExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of, values};
 use crate::{Config, ConnectError, TikvEngine};
@@ -205,6 +206,22 @@ async fn who_connects_while_a_store_is_gone_finds_the_next_leader() {
     };
     let (written, ()) = tokio::join!(engine.commit(batch_of(&key, &[])), elected);
     assert_eq!(written, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_store_is_found_out_by_a_read_that_nobody_waits_for() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let keys = [cluster.key("a")];
+    let engine = cluster.connect_with(Config { clock: Arc::new(PacedClock::Fast), ..cluster.config() }).await;
+    cluster.inject("KvBatchGet", "hang", &keys[0], 1_000).await;
+    assert!(engine.get_many(&keys).now_or_never().is_none());
+    let noted = async {
+        while engine.take_unreached().is_empty() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    // A backstop: a read tries for two seconds here.
+    tokio::time::timeout(Duration::from_secs(120), noted).await.expect("it is tried for its whole time");
 }
 
 #[tokio::test(flavor = "multi_thread")]

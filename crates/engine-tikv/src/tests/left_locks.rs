@@ -6,8 +6,9 @@ use bytes::Bytes;
 use engine::{Engine, KeySpan};
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions};
 
-use super::cluster::{Cluster, batch_of, values};
+use super::cluster::{Cluster, batch_of, text, values};
 use crate::TikvEngine;
+use crate::limits::LOCKS_PER_SCAN;
 use crate::locks::span_range;
 
 /// Longer than any lock lives that nobody renews.
@@ -32,7 +33,7 @@ async fn is_locked(engine: &TikvEngine, cluster: &Cluster) {
 }
 
 /// A transaction on these keys, the first of them primary.
-async fn transaction(cluster: &Cluster, keys: [&Bytes; 2]) -> Transaction {
+async fn transaction(cluster: &Cluster, keys: impl IntoIterator<Item = &Bytes>) -> Transaction {
     let client = TransactionClient::new(vec![cluster.pd().to_owned()]).await.unwrap();
     let options = TransactionOptions::new_optimistic().drop_check(CheckLevel::None).no_resolve_regions();
     let mut txn = client.begin_with_options(options).await.unwrap();
@@ -200,4 +201,21 @@ async fn a_read_waits_for_a_commit_whose_primary_key_is_not_written_yet() {
     let (answer, seen) = tokio::join!(writer.commit(batch), reading);
     assert_eq!(answer, Ok(()));
     assert_eq!(seen[0].is_some(), seen[1].is_some(), "a snapshot shows a batch as a whole");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_collected_while_an_async_commit_of_somebody_else_has_left_a_lock() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let engine = cluster.connect().await;
+    let keys: Vec<Bytes> = (0..=LOCKS_PER_SCAN).map(|number| cluster.key(&format!("{number:06}"))).collect();
+    cluster.inject("KvCommit", "refuse", &keys[0], 1_000).await;
+    transaction(&cluster, &keys).await.commit().await.expect_err("its commit is refused");
+    cluster.admin("/clear").await;
+    let behind_one_scan = text(keys.last().unwrap());
+    cluster.admin(&format!("/async?key={behind_one_scan}")).await;
+    cluster.admin("/advance?ms=36000000").await;
+    let refused = engine.reclaim().await.unwrap_err().to_string();
+    assert!(refused.contains(behind_one_scan) && refused.contains("--tikv-gc hold"), "{refused}");
+    assert_eq!(cluster.calls("KvResolveLock").await, 0);
+    assert_eq!(cluster.admin("/safepoint").await, "0");
 }

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Batch, Direction, Engine, KeySpan, Scan};
+use futures_util::FutureExt;
 
-use super::cluster::{Cluster, PacedClock};
+use super::cluster::{Cluster, PacedClock, batch_of};
 use crate::Config;
 
 const RECORDS: usize = 3_000;
@@ -139,4 +140,31 @@ async fn values_that_do_not_fit_into_one_message_come_in_several() {
         values: true,
     };
     assert_eq!(scanned(&engine, scan).await, keys);
+}
+
+/// As that of a stream whose client takes nothing. Each of these asks PD first, with a lock of `tikv-client`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_is_not_polled_holds_up_no_commit() {
+    let cluster = Cluster::start();
+    let keys = [key(&cluster, 0)];
+    let direction = Direction::Forward;
+    let scan = Scan { span: span(&cluster), direction, records_max: 1, bytes_max: 1, values: true };
+    for read in ["time", "snapshot", "unchanging", "get", "get_many", "scan"] {
+        // A new one knows no store yet.
+        let config = Config { clock: Arc::new(PacedClock::Slow), ..cluster.config() };
+        let engine = cluster.connect_with(config).await;
+        engine.shared().first_piece(&scan.span, direction).await.unwrap();
+        let (connected_at, snapshot) = (engine.shared().client.made_at(), engine.snapshot().await.unwrap());
+        let mut parked = match read {
+            "time" => engine.time().map(drop).boxed(),
+            "snapshot" => engine.snapshot().map(drop).boxed(),
+            "unchanging" => engine.get_many(&keys).map(drop).boxed(),
+            "get" => snapshot.get(&keys[0]).map(drop).boxed(),
+            "get_many" => snapshot.get_many(&keys).map(drop).boxed(),
+            _ => snapshot.scan(&scan).map(drop).boxed(),
+        };
+        let _polled_once = parked.as_mut().now_or_never();
+        engine.commit(batch_of(&cluster.key(&format!("slot/{read}")), &[])).await.unwrap();
+        assert_eq!(engine.shared().client.made_at(), connected_at, "behind {read} it has tried in vain");
+    }
 }
