@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use base::Shutdown;
+use base::{Shutdown, in_own_task};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -43,12 +43,19 @@ where
     (Asks { waiting }, ask_all(question, waiters, shutdown))
 }
 
-impl<T> Asks<T> {
+impl<T: Send + 'static> Asks<T> {
     /// The answer to a question that is sent after this was called: what was true before the call is known to whoever
     /// answers. Cancel-safe.
     pub async fn ask(&self) -> Result<T, NotAsked> {
         let (answer, answered) = oneshot::channel();
-        self.waiting.send(answer).await.map_err(|_| NotAsked)?;
+        if let Err(refused) = self.waiting.try_send(answer) {
+            // A place is kept for who has waited for it, also for a stream that is not polled and would never take it.
+            let waiting = self.waiting.clone();
+            let sent = in_own_task(async move { waiting.send(refused.into_inner()).await.is_ok() });
+            if sent.await != Ok(true) {
+                return Err(NotAsked);
+            }
+        }
         answered.await.map_err(|_| NotAsked)
     }
 }
@@ -92,8 +99,12 @@ async fn ask_all<T, F>(
 mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
+    use std::time::Duration;
 
     use base::{Random, SeededRandom};
+    use futures_util::FutureExt;
+    use tokio::task::unconstrained;
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -147,6 +158,18 @@ mod tests {
             let (sent, ()) = tokio::join!(clients, asking);
             let distinct: std::collections::HashSet<_> = sent.iter().collect();
             assert!(distinct.len() < 60, "{} questions for 100", distinct.len());
+        }
+    }
+
+    #[tokio::test]
+    async fn those_who_wait_and_are_not_polled_keep_nobody_from_asking() {
+        let (asks, asking) = asks(|| async {}, Shutdown::new());
+        let mut parked: Vec<_> = (0..2 * WAITING_MAX).map(|_| Box::pin(unconstrained(asks.ask()))).collect();
+        assert!(parked.iter_mut().all(|asked| asked.now_or_never().is_none()));
+        tokio::select! {
+            // A backstop: nothing here takes time.
+            answer = timeout(Duration::from_secs(60), asks.ask()) => assert_eq!(answer, Ok(Ok(()))),
+            () = asking => unreachable!("there is a handle"),
         }
     }
 

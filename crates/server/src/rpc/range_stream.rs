@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use base::{Cancelled, in_own_task};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use model::{KeyRange, RangeOp, ReadRevision};
 use partition::{ChunkLimits, ReadFailure};
@@ -16,6 +17,7 @@ use tonic::{Extensions, Status};
 use super::kv::READS_MAX;
 use crate::backend::Backend;
 use crate::clients::Caller;
+use crate::error::EtcdError;
 use crate::failure;
 
 /// The first piece has at most so many keys, so that the client has something early, as in etcd.
@@ -47,14 +49,7 @@ pub(crate) fn pieces(
         keys_sent: 0,
         keys_per_piece: FIRST_PIECE_KEYS,
     };
-    let next = |mut pieces: Pieces| async move {
-        let piece = pieces.next().await?;
-        if piece.is_err() {
-            pieces.rest = None;
-        }
-        Some((piece, pieces))
-    };
-    stream::unfold(pieces, next).boxed()
+    stream::unfold(Some(pieces), |pieces| async { pieces?.next().await }).boxed()
 }
 
 /// How far a stream has come.
@@ -77,13 +72,23 @@ struct Pieces {
 }
 
 impl Pieces {
-    async fn next(&mut self) -> Option<Piece> {
+    /// The next piece, and how far the stream has come with it, unless that is an error.
+    async fn next(mut self) -> Option<(Piece, Option<Pieces>)> {
         let rest = self.rest.take()?;
         let extensions = self.extensions.clone();
         let _turn = match self.wait(&extensions).await {
             Ok(turn) => turn,
-            Err(refused) => return Some(Err(refused)),
+            Err(refused) => return Some((Err(refused), None)),
         };
+        // It is read to its end, also when the client stops taking: it holds the revision until then.
+        Some(match in_own_task(async move { (self.piece(rest).await, self) }).await {
+            Ok((Ok(piece), rest)) => (Ok(RangeStreamResponse { range_response: Some(piece) }), Some(rest)),
+            Ok((Err(failure), _)) => (Err(failure::read(failure)), None),
+            Err(Cancelled) => (Err(EtcdError::Stopped.into()), None),
+        })
+    }
+
+    async fn piece(&mut self, rest: KeyRange) -> Result<RangeResponse, ReadFailure> {
         let is_newest = self.revision == ReadRevision::Latest;
         let mut piece = self.read(rest.clone()).await;
         for _ in 1..READS_MAX {
@@ -96,7 +101,7 @@ impl Pieces {
             self.newest = None;
             piece = self.read(rest.clone()).await;
         }
-        Some(piece.map(|piece| RangeStreamResponse { range_response: Some(piece) }).map_err(failure::read))
+        piece
     }
 
     /// Waits until the next piece may be read: a client may have many streams, and take nothing. The first one is a page as any other.

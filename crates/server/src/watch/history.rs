@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use base::in_own_task;
 use bytes::Bytes;
 use model::{Event, EventBatch, KeyRange, Revision};
 use partition::{Follower, ReadFailure, UserKeys};
@@ -30,7 +31,11 @@ impl PartitionHistory {
 impl History for PartitionHistory {
     async fn events(&self, from: Revision, range: &KeyRange) -> Result<HistoryPage, HistoryError> {
         self.reads.inc();
-        let page = self.keys.events(from, range).await.map_err(history_error)?;
+        // It holds a snapshot, which keeps in the engine whatever is replaced meanwhile.
+        let (keys, range) = (self.keys.clone(), range.clone());
+        let read = in_own_task(async move { keys.events(from, &range).await }).await;
+        let page =
+            read.map_err(|stopped| HistoryError::Unavailable(stopped.to_string()))?.map_err(history_error)?;
         Ok(HistoryPage { events: page.events, through: page.through })
     }
 

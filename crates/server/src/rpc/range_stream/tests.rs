@@ -1,17 +1,23 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
 use engine::MemoryEngine;
+use engine::fault::{FaultEngine, ReadFault};
+use futures_util::FutureExt;
 use layout::KeySpace;
 use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
 use partition::{Authority, Confirmed, NotConfirmed, Presence, Settings, Store, World};
 use prometheus_client::registry::Registry;
+use tokio::sync::Notify;
+use watch::History;
 
 use super::*;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::server::{Parts, Server};
+use crate::watch::PartitionHistory;
 
 /// A leader that answers one question and is gone.
 struct AnswersOnce {
@@ -89,4 +95,39 @@ async fn the_leader_is_asked_once_for_all_pieces_and_not_for_serializable_ones()
     };
     assert!(stream(true).all(async |piece| piece.is_ok()).await);
     assert!(stream(false).all(async |piece| piece.is_err()).await);
+}
+
+/// Else the one would hold its revision, and the other one a snapshot, for as long as their clients take nothing.
+#[tokio::test]
+async fn a_piece_and_a_page_of_history_are_read_on_while_their_streams_are_not_polled() {
+    let has_waited = Arc::new(Notify::new());
+    let waits = has_waited.clone();
+    let delay = move |_| {
+        let waits = waits.clone();
+        tokio::task::yield_now().map(move |()| waits.notify_one()).boxed()
+    };
+    let engine = Arc::new(FaultEngine::with_delay(Arc::new(MemoryEngine::new()), Arc::new(delay)));
+    let world = World {
+        engine: engine.clone(),
+        clock: Arc::new(ManualClock::default()),
+        random: Arc::new(SeededRandom::new(1)),
+        supervisor: Supervisor::new(Shutdown::new()),
+    };
+    let forgetful =
+        Settings { history_bytes_max: 0, cache_bytes_max: 0, ..Settings::new(KeySpace::new("").unwrap()) };
+    let store = Store::open(world.clone(), forgetful).await.unwrap();
+    for number in 0..2 {
+        store.keys.txn(Txn::only(put(number))).await.unwrap();
+    }
+    let (history, all) = (PartitionHistory::new(store.keys.clone()), KeyRange::all());
+    let server = server(store, world);
+    let mut stream = pieces(server.shared.backend.clone(), Extensions::new(), RangeOp::of(all.clone()), true);
+    for mut parked in
+        [stream.next().map(drop).boxed(), history.events(Revision::FIRST, &all).map(drop).boxed()]
+    {
+        engine.script_reads([ReadFault::Delay(Duration::from_secs(1))]);
+        assert_eq!(parked.as_mut().now_or_never(), None);
+        // A backstop: nothing here takes time.
+        tokio::time::timeout(Duration::from_secs(60), has_waited.notified()).await.expect("it goes on");
+    }
 }
