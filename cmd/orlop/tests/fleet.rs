@@ -263,6 +263,11 @@ async fn a_watch_goes_on_over_the_death_of_the_leader_and_misses_nothing() {
     assert_eq!(seen, history);
 }
 
+/// How often a server has made this call to its engine.
+fn engine_reads(member: &Member, call: &str) -> u64 {
+    member.metric(&format!(r#"orlop_engine_read_duration_seconds_count{{call="{call}"}}"#)).unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_comes_to_a_server_once_however_many_watch_there() {
     let cluster = Cluster::start();
@@ -284,9 +289,7 @@ async fn an_event_comes_to_a_server_once_however_many_watch_there() {
     }
     let counted = ["orlop_replica_log_reads_total", "orlop_watch_history_reads_total"];
     let reads = || counted.map(|name| follower.metric(name).unwrap());
-    let calls = ["get", "get_many"]
-        .map(|call| format!(r#"orlop_engine_read_duration_seconds_count{{call="{call}"}}"#));
-    let values_read = || calls.iter().map(|calls| follower.metric(calls).unwrap()).sum::<u64>();
+    let values_read = || engine_reads(&follower, "get") + engine_reads(&follower, "get_many");
     let (before, values_read_before) = (reads(), values_read());
     let mut written = Vec::new();
     for number in 0..50 {
@@ -665,13 +668,27 @@ async fn a_leader_that_hears_from_too_few_resigns_and_leads_again_when_nobody_el
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_that_lost_the_leaders_stream_finds_all_of_it_in_the_log() {
+    assert!(values_read_after_a_sleep(&["--history-bytes=0"]).await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_that_lost_the_leaders_stream_is_sent_what_the_leader_remembers() {
+    // The log of a single partition is also read while there is no connection.
+    let two_logs = ["--initial-partition-splits=m", "--partition-owners=leader"];
+    assert_eq!(values_read_after_a_sleep(&two_logs).await, 0);
+}
+
+/// Has a server sleep until it has missed writes, all of which its watcher must be told of. Answers how often it asked TiKV for them.
+async fn values_read_after_a_sleep(of_leader: &[&str]) -> u64 {
     let cluster = Cluster::start();
-    let [leader, follower] = members(&cluster, ["a", "b"]).await;
+    let [leader] = members_with(&cluster, ["a"], of_leader).await;
+    let follower = Member::start(&cluster, "b");
+    follower.ready().await;
     let (to_leader, to_follower) = (leader.connect().await, follower.connect().await);
     let start = put(&to_leader, "k", "start").await.unwrap();
     let mut watch_here = watch(&to_follower, "k", start).await;
     let mut seen = events_until(&mut watch_here, |value| value == "start").await;
-    let read_before = follower.metric("orlop_replica_log_reads_total");
+    let read_before = engine_reads(&follower, "get_many");
     follower.program.signal(Signal::STOP);
     let mut written = seen.clone();
     // The leader gives the sleeper's stream up when no sign of life comes from it for a while.
@@ -687,8 +704,8 @@ async fn one_that_lost_the_leaders_stream_finds_all_of_it_in_the_log() {
     written.push((put(&to_leader, "k", "end").await.unwrap(), "end".to_owned()));
     seen.extend(events_until(&mut watch_here, |value| value == "end").await);
     assert_eq!(seen, written);
-    assert!(follower.metric("orlop_replica_log_reads_total") > read_before);
     assert_eq!(get(&to_follower, "k").await.as_deref(), Some("end"));
+    engine_reads(&follower, "get_many") - read_before
 }
 
 #[tokio::test(flavor = "multi_thread")]

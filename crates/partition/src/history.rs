@@ -47,6 +47,12 @@ impl History {
         self.batches.iter().rev().map(AsRef::as_ref)
     }
 
+    /// The batch that has what came next after `revision`; none when that is forgotten, or has not happened.
+    pub(crate) fn after(&self, revision: Revision) -> Option<&Arc<EventBatch>> {
+        let next = self.batches.partition_point(|batch| batch.revision <= revision);
+        self.batches.get(next).filter(|_| revision >= self.floor)
+    }
+
     /// The batches with revisions from `from` on, at most `count`. `from` must be above the floor.
     pub(crate) fn since(&self, from: Revision, count: usize) -> Vec<Arc<EventBatch>> {
         assert!(from > self.floor, "history below the floor is in the engine");
@@ -87,6 +93,8 @@ mod tests {
         assert_eq!(kept.first().unwrap().revision.get(), floor + 1);
         assert_eq!(kept.last().unwrap().revision.get(), 49);
         assert_eq!(history.since(Revision::new(45), 2).len(), 2);
+        let after = |revision| history.after(Revision::new(revision)).map(|batch| batch.revision.get());
+        assert_eq!([floor - 1, floor, 48, 49].map(after), [None, Some(floor + 1), Some(49), None]);
     }
 
     #[test]

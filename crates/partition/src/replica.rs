@@ -66,6 +66,8 @@ struct Fed {
     /// Partitions whose logs ended below what was loaded of others, each with its last slot: something in between may have
     /// been on its way. Nothing else is applied before that is here.
     behind: Vec<(PartitionId, Slot)>,
+    /// The highest revision that this replica was to catch up with.
+    goal: Revision,
 }
 
 impl Replica {
@@ -74,7 +76,11 @@ impl Replica {
         let position = shared.published();
         let behind =
             loaded.iter().filter(|of| of.revision < position).map(|of| (of.partition, of.slot)).collect();
-        Replica { shared, fed: Arc::new(Mutex::new(Fed { open: true, behind })), filling: Arc::default() }
+        Replica {
+            shared,
+            fed: Arc::new(Mutex::new(Fed { open: true, behind, goal: Revision::NONE })),
+            filling: Arc::default(),
+        }
     }
 
     /// Everything at or below this revision is visible here.
@@ -115,12 +121,24 @@ impl Replica {
         Applied::Done
     }
 
+    /// Whether [`Replica::catch_up`] has to ask the engine for that.
+    pub fn lacks(&self, through: Through) -> bool {
+        match through {
+            Through::Published(revision) => revision > self.position() || self.is_behind(),
+            Through::AllButNewest => true,
+        }
+    }
+
     /// Follows the log in the engine as far as `through` says. [`ReadFailure::Compacted`] when what is missing was given
     /// up: then the state has to be loaded anew.
     pub async fn catch_up(&self, through: Through) -> Result<Revision, ReadFailure> {
         let through = match through {
             _ if is_planted(PlantedBug::UnpublishedShown) => Revision::MAX,
-            Through::Published(revision) => revision,
+            Through::Published(revision) => {
+                let goal = &mut self.fed.lock().goal;
+                *goal = revision.max(*goal);
+                revision
+            }
             Through::AllButNewest => match self.shared.revision_before_newest().await? {
                 Some(revision) => revision,
                 None => return Ok(self.position()),
@@ -141,6 +159,13 @@ impl Replica {
             }
             self.apply(Arc::new(EventBatch { after, revision: page.through, events: page.events })).await;
         }
+    }
+
+    /// Follows the logs as far as is known to be published, without anybody's further word.
+    pub(crate) async fn catch_up_with_known(&self) -> Result<Revision, ReadFailure> {
+        let goal = self.fed.lock().goal;
+        self.catch_up(Through::Published(goal)).await?;
+        self.catch_up(Through::AllButNewest).await
     }
 
     /// [`ReadFailure::Compacted`] when the logs do not tell any more what is missing here.

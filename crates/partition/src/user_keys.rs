@@ -8,8 +8,8 @@ use bytes::Bytes;
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
 use model::{
-    Compare, CompareTarget, DeleteOp, Event, Key, KeyRange, Op, PutValue, RangeEnd, RangeOp, ReadRevision,
-    Revision, Txn,
+    Compare, CompareTarget, DeleteOp, Event, EventBatch, Key, KeyRange, Op, PutValue, RangeEnd, RangeOp,
+    ReadRevision, Revision, Txn,
 };
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -300,6 +300,11 @@ impl UserKeys {
     /// What happened in `range` from `from` on: the next step's worth.
     pub async fn events(&self, from: Revision, range: &KeyRange) -> Result<EventsPage, ReadFailure> {
         self.shared.events(from, range).await
+    }
+
+    /// The published batch that has what came next after `revision`, while recent history has it.
+    pub fn batch_after(&self, revision: Revision) -> Option<Arc<EventBatch>> {
+        self.shared.state.read().history.after(revision).cloned()
     }
 
     /// The encoded version that an event replaced; `None` where there was none.

@@ -15,7 +15,7 @@ use crate::error::ReadFailure;
 use crate::events::newest_slot_from;
 use crate::leadership::LeaderLease;
 use crate::log_writer::{AppendError, LogWriter};
-use crate::replica::{Replica, Through};
+use crate::replica::Replica;
 
 /// A process that loses the race for a slot while it opens a store looks again this often; each time somebody else
 /// has written.
@@ -75,8 +75,9 @@ impl Opening {
                     // Only now: it breaks off what a living owner has under way.
                     // Leases too: who does not reach them would keep the lead from those who do.
                     self.settle([self.logs(), self.settings.space.system_span()]).await?;
-                    // No further: the one that was silent may wake up before this one leads, and not know yet what it wrote.
-                    replica.catch_up(Through::AllButNewest).await?;
+                    // Before it keeps others from leading who have less to read. No further: the one that was silent may wake up before
+                    // this one leads, and not know yet what it wrote.
+                    replica.catch_up_with_known().await?;
                     replica.check_nothing_is_missing().await?;
                     newest
                 }

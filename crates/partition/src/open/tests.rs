@@ -5,13 +5,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::{ManualClock, SeededRandom, Shutdown};
 use bytes::Bytes;
+use engine::fault::{FaultEngine, ReadFault};
 use engine::{MemoryEngine, ReadError, Scan, ScanPage, Usage};
-use model::{KeyMeta, KeyRange, LeaseId};
+use model::{Key, KeyMeta, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, Txn};
 use tokio::sync::Barrier;
 
 use super::loading::INDEX_PIECES_MAX;
 use super::takeover::Silence;
 use super::*;
+use crate::replica::Through;
 
 const LEASE: LeaderLease = LeaderLease { length: Duration::from_secs(2) };
 
@@ -182,6 +184,29 @@ async fn an_owner_whose_batch_is_stuck_leaves_the_lead_to_others_until_that_has_
     assert_eq!(engine.within(3 * LEASE.length, &mut leading).await, None);
     drop(stuck);
     assert_eq!(engine.within(2 * LEASE.length, &mut leading).await, Some(Ok(())));
+}
+
+#[tokio::test]
+async fn who_was_catching_up_goes_on_with_that_before_it_keeps_others_from_leading() {
+    let engine = Arc::new(Troubled::default());
+    let dead = leader_on(engine.clone(), Some(LEASE)).await;
+    // Of several logs none tells what is published.
+    let key = Key::new("k").unwrap();
+    dead.keys.split(key.clone()).await.unwrap();
+    let held = Arc::new(FaultEngine::new(engine.clone()));
+    let world = World { engine: held.clone(), ..engine.world(2) };
+    let (store, candidate) = Store::join(world, leased(), Presence::default()).await.unwrap();
+    let (value, lease) = (PutValue::Set("".into()), PutLease::Set(LeaseId::NONE));
+    let put = Txn::only(Op::Put(PutOp { key, value, lease, return_previous: false }));
+    let published = dead.keys.txn(put).await.unwrap().revision;
+    held.script_reads([ReadFault::Unavailable]);
+    store.replica().catch_up(Through::Published(published)).await.unwrap_err();
+
+    let takeover = held.hold_next_commit();
+    tokio::select! {
+        led = engine.within(3 * LEASE.length, candidate.lead()) => panic!("{led:?}"),
+        () = takeover.reached() => assert_eq!(store.keys.published(), published),
+    }
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, watch};
 
 use super::convert::batch_to_wire;
 
-/// What one follower was not sent yet weighs at most so much: then it is cut off, and reads the log in the engine. A
+/// What one follower was not sent yet weighs at most so much: then it is cut off, and has to catch up. A
 /// second of writes at full speed.
 const FEED_BYTES_MAX: usize = 32 << 20;
 /// How many follow one process, before it sends who comes next to one of them. Each costs it a message for each batch; and

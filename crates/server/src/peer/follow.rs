@@ -176,8 +176,8 @@ impl Following {
         }
     }
 
-    /// Follows the stream of one leader, or of who passes that on. Nothing is missed: what was published before it is read
-    /// from the log. `begun` is set when it has begun.
+    /// Follows the stream of one leader, or of who passes that on. Nothing is missed: what was published before it comes
+    /// first, or is read from the log. `begun` is set when it has begun.
     async fn follow_one(
         &self,
         connection: Connection,
@@ -304,8 +304,11 @@ impl Following {
 
     /// Reads the log so far; the inner error says why the engine does not answer.
     async fn read_log(&self, through: Through) -> Result<Result<(), String>, Lost> {
-        self.metrics.log_reads.inc();
-        match self.store.replica().catch_up(through).await {
+        let replica = self.store.replica();
+        if replica.lacks(through) {
+            self.metrics.log_reads.inc();
+        }
+        match replica.catch_up(through).await {
             Ok(_) => Ok(Ok(())),
             Err(ReadFailure::Unavailable(reason)) => {
                 debug!(error = reason, "the log cannot be read");

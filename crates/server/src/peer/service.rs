@@ -1,5 +1,7 @@
 //! What a leader answers to the other members.
 
+use std::iter::{from_fn, once};
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use http::{Request as HttpRequest, Response as HttpResponse};
 use layout::log::Incarnation;
 use model::Revision;
-use partition::{FromOwner, ToOwner};
+use partition::{FromOwner, ToOwner, UserKeys};
 use proto::peer::{
     CarryOutRequest, CarryOutResponse, ConfirmRequest, ConfirmResponse, FollowRequest, Hello, JoinRequest,
     JoinResponse, OwnRequest, OwnResponse, ProbeRequest, ProbeResponse, Refusal,
@@ -25,7 +27,7 @@ use tonic::codegen::Service;
 use tonic::{Request, Response, Status};
 use tracing::{debug, info, warn};
 
-use super::convert::{member_from_wire, member_to_wire};
+use super::convert::{batch_to_wire, member_from_wire, member_to_wire, revision_from_wire};
 use super::feed::{Feed, FeedEnd, Subscribed, Subscriber};
 use super::own::{from_owner, to_owner_to_wire};
 use super::packed::serving::{self, ForMembers};
@@ -172,7 +174,8 @@ impl Peer for PeerService {
     type FollowStream = BoxStream<'static, Result<FollowResponse, Status>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
-        let FollowRequest { cluster_id, name, follower, passed_on, in_vain } = request.into_inner();
+        let FollowRequest { cluster_id, name, follower, passed_on, in_vain, position } = request.into_inner();
+        let position = position.map(revision_from_wire).transpose().map_err(Status::invalid_argument)?;
         match passed_on {
             true => self.passes_on(cluster_id).await?,
             false => self.check(cluster_id).await?,
@@ -192,11 +195,16 @@ impl Peer for PeerService {
             Subscribed::NothingToPassOn => return Err(nothing_to_pass_on()),
         };
         // Asked after the feed has begun: between the two nothing is missing.
-        let published = Some(self.backend.store.keys.published().get());
-        let owners = Some(self.peers.owners.encoded());
-        let first = FollowResponse { published, owners, ..FollowResponse::default() };
+        let keys = self.backend.store.keys.clone();
+        let published = keys.published();
+        // Before what may take long: the follower needs it to forward, and waits for the first item only for a moment.
+        let owners =
+            FollowResponse { owners: Some(self.peers.owners.encoded()), ..FollowResponse::default() };
+        let reached = FollowResponse { published: Some(published.get()), ..FollowResponse::default() };
+        let first =
+            once(owners).chain(missed(keys, position.unwrap_or(published)..published)).chain([reached]);
         info!(member = name, passed_on, "a member follows");
-        Ok(Response::new(stream::iter([Ok(first)]).chain(items_of(feed, name)).boxed()))
+        Ok(Response::new(stream::iter(first.map(Ok)).chain(items_of(feed, name)).boxed()))
     }
 
     type OwnStream = BoxStream<'static, Result<OwnResponse, Status>>;
@@ -242,6 +250,16 @@ fn status_of(response: &HttpResponse<Body>) -> Status {
 
 fn nothing_to_pass_on() -> Status {
     Status::unavailable("this server follows nobody, and has nothing to pass on")
+}
+
+/// The batches that lead from one position to a later one, as far as recent history has them: the follower would else read the log of every
+/// partition. Each is looked up when it is to be sent, so that nothing is kept for a slow one.
+fn missed(keys: UserKeys, mut positions: Range<Revision>) -> impl Iterator<Item = FollowResponse> {
+    from_fn(move || {
+        let batch = keys.batch_after(positions.start).filter(|_| !positions.is_empty())?;
+        positions.start = batch.revision;
+        Some(FollowResponse { batch: Some(batch_to_wire(&batch)), ..FollowResponse::default() })
+    })
 }
 
 /// What a member is fed, until that ends.

@@ -10,7 +10,7 @@ use crate::peer::Heard;
 /// reads the newest here waits as long.
 const LATE_AFTER: Duration = Duration::from_secs(2);
 /// When one stream after another is late, it may be the leader that is. Then each is followed at least twice as long as the one
-/// before, up to this: who goes elsewhere leaves its own followers, and reads the log.
+/// before, up to this: who goes elsewhere leaves its own followers, and has to catch up.
 const PATIENCE_MAX: Duration = Duration::from_secs(32);
 
 /// How late a stream is, by what the leader has said to this process otherwise.

@@ -109,6 +109,7 @@ impl Following {
             follower: Some(member_to_wire(self.own.clone())),
             passed_on: member.is_some(),
             in_vain: in_vain.to_vec(),
+            position: Some(self.store.keys.published().get()),
         };
         let text = |status: Status| format!("{}: {}", status.code(), status.message());
         let mut stream = remote::client(connection).follow(request).await.map_err(text)?.into_inner();
