@@ -29,6 +29,8 @@ const ANSWERED_AFTER_LEASE: Duration = Duration::from_secs(5);
 /// What a transaction costs on TiKV grows with the square of its size, and all that write to the partition wait. Each change is two or
 /// three records.
 const TIKV_CHANGES_MAX: usize = 5000;
+/// Every task that reads waits while a transaction is evaluated, and with them the heartbeats: this has to be far less than a lease.
+const TIKV_KEYS_NAMED_MAX: usize = 1_000_000;
 
 /// What a server takes from the world outside and a test brings itself.
 #[derive(Clone)]
@@ -328,6 +330,7 @@ async fn open_store(
         batch: match config.engine {
             EngineKind::Tikv => BatchLimits {
                 changes_max: TIKV_CHANGES_MAX,
+                keys_named_max: TIKV_KEYS_NAMED_MAX,
                 bytes_max: engine.limits().batch_bytes_max,
                 spans_partitions: false,
             },

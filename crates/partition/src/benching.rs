@@ -74,6 +74,7 @@ impl Keys {
             revision: *revision,
             compacted: None,
             changes_max: usize::MAX,
+            keys_named_max: usize::MAX,
         };
         let Ok(evaluated) = evaluate(txn, present) else { return 0 };
         take_back(&evaluated.pending, index);

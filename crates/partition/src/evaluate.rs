@@ -49,6 +49,8 @@ pub(crate) struct Present<'a> {
     pub(crate) compacted: Option<Revision>,
     /// How many keys the engine takes at once.
     pub(crate) changes_max: usize,
+    /// Nor are ranges looked at that have more keys than this together.
+    pub(crate) keys_named_max: usize,
 }
 
 /// A key's change by a transaction that is not durable yet.
@@ -101,7 +103,7 @@ type Path = std::vec::IntoIter<bool>;
 pub(crate) fn evaluate(txn: &Txn, present: Present<'_>) -> Result<Evaluation, NotEvaluated> {
     let mut needs = Vec::new();
     let mut path = Vec::new();
-    let mut budget = Budget::default();
+    let mut budget = Budget::new(present.index, present.keys_named_max);
     choose(txn, &present, &mut path, (&mut needs, &mut budget))?;
     if !needs.is_empty() {
         return Err(NotEvaluated::Needs(needs));

@@ -77,6 +77,8 @@ pub struct BatchLimits {
     /// How many keys are changed in one; a key that is longer than 128 bytes counts as several. A transaction that changes more is
     /// refused.
     pub changes_max: usize,
+    /// How many keys the ranges of a transaction may name together, however large the store is. One that names more is refused.
+    pub keys_named_max: usize,
     /// Transactions of about so many bytes share one. A larger one has its own.
     pub bytes_max: usize,
     /// Transactions of different partitions share one as well, and are carried out one after the other. For an engine that has one
@@ -87,7 +89,12 @@ pub struct BatchLimits {
 impl Default for BatchLimits {
     /// Of an engine for which one large batch is no dearer than several.
     fn default() -> BatchLimits {
-        BatchLimits { changes_max: usize::MAX, bytes_max: BATCH_BYTES_MAX, spans_partitions: false }
+        BatchLimits {
+            changes_max: usize::MAX,
+            keys_named_max: usize::MAX,
+            bytes_max: BATCH_BYTES_MAX,
+            spans_partitions: false,
+        }
     }
 }
 

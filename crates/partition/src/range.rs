@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use base::without_holding_up;
 use bytes::Bytes;
 use layout::object::value_of;
 use model::{RangeFilter, RangeOp, Revision, SortOrder, SortTarget};
@@ -9,6 +10,9 @@ use model::{RangeFilter, RangeOp, Revision, SortOrder, SortTarget};
 use crate::error::ReadFailure;
 use crate::outcome::RangeOutcome;
 use crate::values::{Found, Values};
+
+/// So many versions are sorted while other tasks wait, in some 10 ms. Five million took 4 s.
+const SORTED_IN_TURN_MAX: usize = 50_000;
 
 /// Whether the versions are wanted in the order of their keys and unfiltered, so that the limit can cut first.
 ///
@@ -56,41 +60,38 @@ pub(crate) async fn finish(
         order => order,
     };
     if op.target == SortTarget::Value {
-        return sort_by_value(op, order, found, count, (values, at)).await;
+        let key_values = values.load(found, at).await?;
+        let is_long = key_values.len() > SORTED_IN_TURN_MAX;
+        return without_holding_up(is_long, || sort_by_value(op, order, key_values, count));
     }
-    match op.target {
-        SortTarget::Version => sort(&mut found, order, |found| found.meta.version),
-        SortTarget::Create => sort(&mut found, order, |found| found.meta.create_revision),
-        SortTarget::Mod => sort(&mut found, order, |found| found.meta.mod_revision),
-        SortTarget::Key if order == SortOrder::Descend => found.reverse(),
-        SortTarget::Key | SortTarget::Value => {}
-    }
-    let more = cut(&mut found, op.limit);
+    let more = without_holding_up(found.len() > SORTED_IN_TURN_MAX, || {
+        match op.target {
+            SortTarget::Version => sort(&mut found, order, |found| found.meta.version),
+            SortTarget::Create => sort(&mut found, order, |found| found.meta.create_revision),
+            SortTarget::Mod => sort(&mut found, order, |found| found.meta.mod_revision),
+            SortTarget::Key if order == SortOrder::Descend => found.reverse(),
+            SortTarget::Key | SortTarget::Value => {}
+        }
+        cut(&mut found, op.limit)
+    });
     Ok(RangeOutcome { versions: values.load(found, at).await?, more, count })
 }
 
-async fn sort_by_value(
+fn sort_by_value(
     op: &RangeOp,
     order: SortOrder,
-    found: Vec<Found>,
+    key_values: Vec<Bytes>,
     count: usize,
-    (values, at): (&Values, Revision),
 ) -> Result<RangeOutcome, ReadFailure> {
-    let metas: Vec<_> = found.iter().map(|found| found.meta).collect();
-    let key_values = values.load(found, at).await?;
-    let mut versions: Vec<_> = key_values
-        .into_iter()
-        .zip(metas)
-        .map(|(key_value, meta)| (value_of(&key_value).unwrap_or_default(), key_value, meta))
-        .collect();
-    sort(&mut versions, order, |(value, _, _)| value.clone());
+    let with_value = |key_value| (value_of(&key_value).unwrap_or_default(), key_value);
+    let mut versions: Vec<_> = key_values.into_iter().map(with_value).collect();
+    sort(&mut versions, order, |(value, _)| value.clone());
     let more = cut(&mut versions, op.limit);
     let strip = |key_value: Bytes| match op.keys_only {
         true => layout::object::without_value(&key_value).map_err(|why| ReadFailure::Corrupt(why.to_owned())),
         false => Ok(key_value),
     };
-    let versions =
-        versions.into_iter().map(|(_, key_value, _)| strip(key_value)).collect::<Result<_, _>>()?;
+    let versions = versions.into_iter().map(|(_, key_value)| strip(key_value)).collect::<Result<_, _>>()?;
     Ok(RangeOutcome { versions, more, count })
 }
 

@@ -14,12 +14,17 @@ const KEYS_NAMED_MIN: usize = 100_000;
 const COUNTED_AS_ONE: usize = 128;
 
 /// What the ranges of a transaction have named so far.
-#[derive(Default)]
 pub(super) struct Budget {
     keys: usize,
+    keys_max: usize,
 }
 
 impl Budget {
+    /// For a transaction on this index, of at most `keys_max` keys however many that has.
+    pub(super) fn new(index: &Index, keys_max: usize) -> Budget {
+        Budget { keys: 0, keys_max: KEYS_NAMED_MIN.max(PASSES_MAX * index.len()).min(keys_max) }
+    }
+
     /// Counts a range, of which at most `looked_at_max` keys are looked at. Answers how many it has; none for a single key, as the size
     /// of a request bounds these.
     pub(super) fn spend(
@@ -33,9 +38,10 @@ impl Budget {
         }
         let count = index.count(range, Revision::MAX);
         self.keys += count.min(looked_at_max).max(count / COUNTED_AS_ONE);
-        let keys_max = KEYS_NAMED_MIN.max(PASSES_MAX * index.len());
-        match self.keys > keys_max {
-            true => Err(TxnFailure::TooDear(format!("its ranges name more than {keys_max} keys together"))),
+        match self.keys > self.keys_max {
+            true => {
+                Err(TxnFailure::TooDear(format!("its ranges name more than {} keys together", self.keys_max)))
+            }
             false => Ok(count),
         }
     }

@@ -228,6 +228,7 @@ impl Subject {
             revision: self.newest,
             compacted: (self.newest >= COMPACTED).then_some(COMPACTED),
             changes_max: usize::MAX,
+            keys_named_max: usize::MAX,
         }
     }
 

@@ -72,6 +72,10 @@ impl Sequencer {
             Command::Txn(txn, mut reply) => {
                 reply.begin(Step::Evaluate);
                 let branch = self.evaluate_txn(&txn, round).await;
+                // It may have taken as long as any one may: others have their turn before the next.
+                if matches!(branch, Err(TxnFailure::TooDear(_) | TxnFailure::TooLarge(..))) {
+                    round.grown_bytes += self.shared.batch.bytes_max;
+                }
                 let changes = round.pending.get(before..).unwrap_or_default();
                 let changed = !changes.is_empty();
                 let puts = changes.iter().any(Pending::adds_data);
@@ -168,6 +172,7 @@ impl Sequencer {
             revision: self.newest,
             compacted: self.shared.compacted(),
             changes_max: self.shared.batch.changes_max,
+            keys_named_max: self.shared.batch.keys_named_max,
         }
     }
 

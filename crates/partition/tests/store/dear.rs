@@ -7,7 +7,7 @@ use model::{
 };
 use partition::{BatchLimits, Settings, TxnFailure};
 
-use crate::common::{Machine, USER, key, put_op, retentive};
+use crate::common::{Machine, USER, key, put, put_op, retentive};
 
 async fn with_keys(count: usize, value: &str) -> Machine {
     let machine = Machine::start(retentive()).await;
@@ -33,6 +33,24 @@ async fn a_transaction_may_name_all_keys_a_few_times_and_not_a_hundred() {
         assert!(matches!(machine.txn(txn).await, Err(TxnFailure::TooDear(_))));
     }
     assert_eq!(machine.revision(), 2);
+}
+
+#[tokio::test]
+async fn a_transaction_that_names_more_keys_than_may_be_is_refused_and_ends_its_batch() {
+    let batch = BatchLimits { keys_named_max: 2, ..BatchLimits::default() };
+    let machine = Machine::start(Settings { batch, ..retentive() }).await;
+    let all = || Txn::only(Op::Range(RangeOp::of(KeyRange::all())));
+    let done = join_all(
+        [put("a", ""), put("b", ""), all(), put("c", ""), all(), put("d", "")].map(|txn| machine.txn(txn)),
+    )
+    .await;
+    let refused: Vec<_> = done.iter().map(|done| matches!(done, Err(TxnFailure::TooDear(_)))).collect();
+    assert_eq!(refused, [false, false, false, false, true, false]);
+    let (_, newest) = machine.slots(USER).await.pop().unwrap();
+    assert!(
+        matches!(newest.body, Body::Changes(changes) if changes.len() == 1),
+        "the last put has a batch of its own"
+    );
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use base::without_holding_up;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, header};
@@ -93,9 +94,13 @@ fn as_it_came(path: &'static str, extensions: http::Extensions, said: Bytes) -> 
     request
 }
 
+/// An answer of so many bytes is encoded while other tasks wait. The largest has 2 GiB.
+const ENCODED_IN_TURN_BYTES_MAX: usize = 32 << 20;
+
 fn response_of<A: Message>(answer: tonic::Response<A>) -> Result<Response<Body>, Status> {
     let trailers = only(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
-    let mut message = framed(answer.get_ref())?;
+    let is_long = answer.get_ref().encoded_len() > ENCODED_IN_TURN_BYTES_MAX;
+    let mut message = without_holding_up(is_long, || framed(answer.get_ref()))?;
     if let Some(room) = answer.extensions().get::<AnswerRoom>() {
         message = room.clone().taken_by(message);
     }
