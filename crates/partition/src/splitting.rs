@@ -87,7 +87,10 @@ impl Splitting {
         // Only splits change the map, and only one runs.
         let place = self.shared.look_up(|map| map.place_of(key.as_slice()));
         let log = office.logs.at(place).ok_or_else(not_leading)?;
-        // Before the partition is fetched from its owner.
+        // What can be refused is, before the partition is fetched from its owner.
+        let split_at =
+            |revision| self.shared.map().split(key, revision).map_err(|bad| Broken::Split(bad.into()));
+        split_at(self.shared.published())?;
         if office.leadership.is_engine_full() {
             return Err(Broken::Split(SplitFailure::Unavailable("TiKV is full: give it space".to_owned())));
         }
@@ -97,7 +100,7 @@ impl Splitting {
         let mut parent =
             parent.ok_or_else(|| Broken::Split(SplitFailure::Unavailable(STRANDED.to_owned())))?;
         let (_, newest) = parent.end();
-        let map = self.shared.map().split(key, newest).map_err(|bad| Broken::Split(bad.into()))?;
+        let map = split_at(newest)?;
         let id = PartitionId::at(map.count() - 1);
         let epoch = Epoch::in_term(office.term, 0).ok_or_else(not_leading)?;
         let (owner, body) = (office.opening.owner(), Body::Takeover);

@@ -10,6 +10,7 @@ use model::{Key, KeyRange, LeaseId};
 use super::{ROOM_BYTES_PER_PERMIT, UserKeys};
 use crate::error::TxnFailure;
 use crate::sequencer::{Command, Detached};
+use crate::shared_log::STRANDED;
 
 /// How often, and after which pause, a partition that changes hands is asked again to delete what hangs on a lease: for
 /// about as long as a change of hands may take.
@@ -72,6 +73,9 @@ impl UserKeys {
                 None => {
                     let ask = |reply| Command::DeleteAttached(lease, count, reply);
                     match self.ask(&commands, ROOM_BYTES_PER_PERMIT, ask).await {
+                        Err(TxnFailure::Elsewhere) if self.assignments.is_stranded(place) => {
+                            TxnFailure::Unavailable(STRANDED.to_owned())
+                        }
                         Err(TxnFailure::Elsewhere) => TxnFailure::Elsewhere,
                         done => return done.map(|detached| detached.deleted),
                     }

@@ -13,8 +13,8 @@ use layout::map::PartitionMap;
 use layout::system::Alarm;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, Revision, Txn};
 use partition::{
-    Assignments, Before, Detached, FromOwner, Grant, Presence, Settings, Store, Tenure, Through, ToOwner,
-    TxnFailure, World,
+    Assignments, Before, Detached, FromOwner, Grant, Presence, Settings, SplitFailure, Store, Tenure,
+    Through, ToOwner, TxnFailure, World,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
@@ -337,11 +337,12 @@ async fn a_partition_that_cannot_be_taken_back_holds_up_no_other_one_for_long() 
         keys.txn(put("a", "x")).await
     };
     let (first, lower) = within(&clock, Duration::from_secs(6), join(both(), behind_it)).await;
-    assert!(matches!(first, Err(TxnFailure::Unavailable(_))), "{first:?}");
+    assert!(matches!(&first, Err(TxnFailure::Unavailable(_))), "{first:?}");
     lower.unwrap();
     let at_once = join3(both(), keys.delete_attached(LEASE, 10), keys.split(key("t")));
     let (second, detached, split) = within(&clock, Duration::ZERO, at_once).await;
-    assert!(second.is_err() && detached.is_err() && split.is_err(), "nobody waits for it any more");
+    assert!(second.is_err() && split.is_err(), "nobody waits for it any more");
+    assert_eq!(detached.unwrap_err(), first.unwrap_err(), "and all are told why");
 
     takeover.release();
     settle().await;
@@ -485,6 +486,19 @@ async fn a_partition_that_is_called_back_to_be_split_does_not_count_as_fetched()
         });
         split.unwrap();
         assert_eq!((assignments.fetched(0), assignments.failures(member)), (0, 0));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_split_that_cannot_be_leaves_the_partition_with_its_owner() {
+    let leader = leader_on(Arc::default()).await;
+    over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, hears| {
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        tokio::select! {
+            split = leader.keys.split(key(&"m".repeat(2000))) => assert!(matches!(split, Err(SplitFailure::Bad(_)))),
+            heard = hears.recv() => panic!("{heard:?}"),
+        }
     })
     .await;
 }
