@@ -172,6 +172,7 @@ impl<'a> Mover<'a> {
             let before = self.migration.state().clone();
             let failure = match self.run_connected(until).await {
                 Err(failure) if failure.may_pass() => failure,
+                Err(MigrateFailure::Stopped) => return Ok(Ended::Stopped),
                 ended => return ended,
             };
             tries = if *self.migration.state() == before { tries + 1 } else { 1 };
@@ -263,7 +264,7 @@ impl<'a> Mover<'a> {
 
     /// Asks where the source stands, which must be the one that was there before.
     pub(super) async fn ask(&mut self) -> Result<Head, MigrateFailure> {
-        let head = self.source.head().await?;
+        let head = self.stop.or(self.source.head()).await?;
         head.check_goes_on(self.migration.state(), self.place)?;
         self.newest = head;
         Ok(head)
@@ -285,7 +286,7 @@ impl<'a> Mover<'a> {
             let now = self.ask().await?.revision;
             self.migration.start(now).await.map_err(MigrateFailure::of_target(self.place))?;
         }
-        self.source.watch(self.migration.state().watched.next(), false).await
+        self.stop.or(self.source.watch(self.migration.state().watched.next(), false)).await
     }
 
     async fn copy_page(&mut self, start: &[u8]) -> Result<(), MigrateFailure> {

@@ -118,7 +118,7 @@ async fn end_when_still(mover: &mut Mover<'_>, mut equal: Equal) -> Result<Optio
     if let Some(moved) = end(mover, &equal).await? {
         return Ok(Some(moved));
     }
-    let leases = mover.source.leases().await?;
+    let leases = mover.stop.or(mover.source.leases()).await?;
     for _ in 1..ENDED_TIMES_MAX {
         if mover.stop.asked_within(END_AGAIN_AFTER).await {
             return Err(MigrateFailure::Stopped);
@@ -248,7 +248,7 @@ async fn follow_deletions(mover: &mut Mover<'_>, equal: &mut Equal) -> Result<bo
     if now == equal.revision {
         return Ok(true);
     }
-    let mut watch = mover.source.watch(equal.revision.next(), true).await?;
+    let mut watch = mover.stop.or(mover.source.watch(equal.revision.next(), true)).await?;
     while equal.revision < now {
         let (known, through) = match mover.stop.or(watch.next()).await? {
             Told::Changes(known, through) => (known, through),

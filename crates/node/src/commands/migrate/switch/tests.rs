@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use engine::fault::{CommitFault, FaultEngine};
 use engine::{Engine, MemoryEngine};
+use futures_util::FutureExt;
 use model::KeyMeta;
 use partition::Migration;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -211,5 +212,17 @@ async fn a_run_that_is_stopped_leaves_the_fence_when_another_one_has_gone_on() {
     move_to(&founding, &arguments).await.unwrap();
     assert!(matches!(switch(&mut first, true).await, Err(MigrateFailure::Fenced(_))));
     assert!(first.source.is_fenced().await.unwrap());
+    running.drain().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_that_is_stopped_does_not_wait_for_the_source() {
+    let temp = tempfile::tempdir().unwrap();
+    let (from, running) = serve(["--engine=memory", "--name=a"]).await;
+    let arguments = to_move(&from, temp.path());
+    let mut mover = open(&in_memory(&arguments).await, &arguments).await.unwrap();
+    mover.stop.ask();
+    // An answer of the source takes more than one poll.
+    assert!(matches!(mover.run(Until::Stopped).now_or_never(), Some(Ok(Ended::Stopped))));
     running.drain().await.unwrap();
 }
