@@ -636,6 +636,8 @@ async fn an_empty_store_comes_back_empty() {
     // What a new file system has in it is nobody's.
     let new = temp.path().join("new");
     std::fs::create_dir_all(new.join("lost+found")).unwrap();
+    let to_the_last = format!("--bump-revision={}", i64::MAX - 1);
+    assert!(failed(&restore(&file, &new, &[&to_the_last])).contains("leaves too few revisions"));
     succeeded(&restore(&file, &new, &["--bump-revision=5"]));
     let (server, _, channel) = start(&new).await;
     let found = all(&channel).await;

@@ -15,6 +15,9 @@ impl Revision {
     /// Above every revision that can be allocated.
     pub const MAX: Revision = Revision(i64::MAX);
 
+    /// The highest that a store may be founded at: there are as many left.
+    const BUMPED_MAX: i64 = i64::MAX / 2;
+
     /// A revision from its number.
     ///
     /// # Panics
@@ -33,6 +36,11 @@ impl Revision {
     /// The revision after this one.
     pub const fn next(self) -> Revision {
         Revision(self.0 + 1)
+    }
+
+    /// Where a store that is made of a copy at this revision goes on, `count` above it; none when too few would be left.
+    pub fn bumped(self, count: i64) -> Option<Revision> {
+        self.0.checked_add(count).filter(|bumped| (0..=Revision::BUMPED_MAX).contains(bumped)).map(Revision)
     }
 
     /// The revision before this one; [`Revision::NONE`] stays what it is.

@@ -236,8 +236,8 @@ impl LeaseMetrics {
             revoked: Counter::default(),
             renewed: Counter::default(),
             expired: Counter::default(),
-            // etcd's buckets: 1 s to 97 days.
-            ttl_secs: Histogram::of_durations(Duration::from_secs(1), 24),
+            // etcd's buckets: 1 s to 97 days. In whole seconds: a sum of nanoseconds is full after five million leases of an hour.
+            ttl_secs: Histogram::of_numbers(1, 2, 24),
         };
         let mut counter = |name: &str, help: &str, counter: &Counter| {
             registry.register(format!("etcd_debugging_{name}"), help, counter.clone());

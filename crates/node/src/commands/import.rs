@@ -10,7 +10,6 @@ mod whole;
 use std::path::PathBuf;
 
 use clap::Args;
-use model::Revision;
 use snapshot::ReadError;
 
 use super::OutputFormat;
@@ -105,9 +104,9 @@ async fn import(arguments: &ImportArguments) -> Result<Loaded, ImportCommandFail
     }
     progress.phase("reading the keys");
     let survey = Survey::of(&snapshot, &mut progress).map_err(|failure| failure.of(file, &place))?;
-    let revision = survey.revision.get().checked_add(arguments.bump_revision);
+    let revision = survey.revision.bumped(arguments.bump_revision);
     let revision = revision.ok_or(ImportCommandFailure::Revision(arguments.bump_revision))?;
-    let changed = || survey.changed_at(Revision::new(revision));
+    let changed = || survey.changed_at(revision);
     if !arguments.store.revision_limit().admits(changed()) {
         return Err(ImportCommandFailure::LargeRevision(changed().count()));
     }
@@ -116,7 +115,7 @@ async fn import(arguments: &ImportArguments) -> Result<Loaded, ImportCommandFail
     let loaded = async {
         let import = founding.import().await?;
         progress.phase("writing the keys");
-        survey.load(&snapshot, import, Revision::new(revision), &mut progress).await
+        survey.load(&snapshot, import, revision, &mut progress).await
     };
     let loaded = loaded.await.map_err(|failure| failure.of(file, &place));
     founding.engine.close().await;

@@ -85,7 +85,7 @@ enum RestoreFailure {
     Store(#[from] StoreFailure),
     #[error(transparent)]
     File(#[from] FileFailure),
-    #[error("--bump-revision {0} leads beyond the highest revision that there is")]
+    #[error("--bump-revision {0} leaves too few revisions to go on with: take a smaller one")]
     Revision(i64),
     #[error("a key hangs on a lease that is not in the backup")]
     Lease,
@@ -139,8 +139,8 @@ async fn restore(arguments: &RestoreArguments) -> Result<(Totals, Revision), Res
     if arguments.dry_run {
         return Ok((totals, Revision::new(head.revision)));
     }
-    let revision = head.revision.checked_add(arguments.bump_revision);
-    let revision = Revision::new(revision.ok_or(RestoreFailure::Revision(arguments.bump_revision))?);
+    let revision = Revision::new(head.revision).bumped(arguments.bump_revision);
+    let revision = revision.ok_or(RestoreFailure::Revision(arguments.bump_revision))?;
     let mut files = files()?;
     let place = arguments.store.place();
     let founding = arguments.store.found().await?;

@@ -226,3 +226,15 @@ async fn a_restart_gives_a_live_lease_its_full_time_again() {
     eventually(|| async { (keys_left(&server).await == 0).then_some(()) }).await;
     server.stop().await;
 }
+
+#[tokio::test]
+async fn the_longest_ttls_add_up_in_the_metrics() {
+    let server = TestServer::start().await;
+    for id in 1..=3 {
+        grant(&server, id, 9_000_000_000).await;
+    }
+    let (_, metrics) = server.get("/metrics").await;
+    let sum = metrics.lines().find_map(|line| line.strip_prefix("etcd_debugging_lease_ttl_total_sum "));
+    assert_eq!(sum.unwrap().parse(), Ok(27e9));
+    server.stop().await;
+}

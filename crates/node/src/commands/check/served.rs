@@ -72,7 +72,7 @@ fn finding(told: CheckProblem) -> Finding {
 fn report_of(told: &CheckReport) -> Report {
     Report {
         cluster_id: told.cluster_id,
-        revision: Revision::new(told.revision),
+        revision: Revision::new(told.revision.max(0)),
         compacted: (told.compacted_revision > 0).then(|| Revision::new(told.compacted_revision)),
         keys: told.keys,
         objects: told.objects,

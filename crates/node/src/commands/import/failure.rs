@@ -65,8 +65,8 @@ pub(crate) enum ImportCommandFailure {
         /// The file.
         file: PathBuf,
     },
-    /// The revision would be beyond the last one.
-    #[error("--bump-revision {0} leads beyond the highest revision that there is")]
+    /// The revision would be too near to the last one.
+    #[error("--bump-revision {0} leaves too few revisions to go on with: take a smaller one")]
     Revision(i64),
     /// The place cannot be used.
     #[error(transparent)]

@@ -3,10 +3,9 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 use clap::Parser;
-use model::{Key, KeyMeta, LeaseId};
+use model::{Key, KeyMeta, LeaseId, Revision};
 use snapshot::{Catalogue, Facts, Member, Writer};
 
-use super::*;
 use crate::commands::{CommandLine, operate};
 
 /// An encoded `KeyValue`: the key a, which revision 2 has put on the lease 7.

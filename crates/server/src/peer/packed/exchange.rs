@@ -54,12 +54,12 @@ pub(super) fn headers_to_wire(headers: &HeaderMap) -> Vec<wire::Header> {
 }
 
 fn headers_from_wire(headers: Vec<wire::Header>) -> Result<HeaderMap, String> {
-    let mut map = HeaderMap::with_capacity(headers.len());
+    let mut map = HeaderMap::try_with_capacity(headers.len()).map_err(|error| error.to_string())?;
     for wire::Header { name, value } in headers {
         let read =
             HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_maybe_shared(value).ok());
         let (name, value) = read.ok_or_else(|| format!("{name:?} is no header"))?;
-        map.append(name, value);
+        map.try_append(name, value).map_err(|error| error.to_string())?;
     }
     Ok(map)
 }
@@ -70,6 +70,12 @@ mod tests {
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn more_headers_than_a_map_takes_are_refused() {
+        let header = wire::Header { name: "a".to_owned(), value: Bytes::new() };
+        headers_from_wire(vec![header; 25_000]).unwrap_err();
     }
 
     #[tokio::test]
