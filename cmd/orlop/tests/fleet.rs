@@ -32,9 +32,10 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
-    AlarmRequest, CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest,
-    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest,
-    PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
+    AlarmRequest, CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, HashRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    MemberListRequest, PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    WatchCreateRequest,
 };
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{JoinRequest, Refusal};
@@ -326,6 +327,14 @@ async fn all_have_the_same_hash_of_a_revision() {
         hashes.insert(of_all[0].0);
     }
     assert_eq!(hashes.len(), 2, "another state has another hash");
+
+    let grant = LeaseGrantRequest { id: 0, ttl: 3600 };
+    LeaseClient::new(members[0].connect().await).lease_grant(grant).await.unwrap();
+    let of_everything = members.iter().map(|member| async move {
+        MaintenanceClient::new(member.connect().await).hash(HashRequest {}).await.unwrap().into_inner().hash
+    });
+    let of_everything = futures_util::future::join_all(of_everything).await;
+    assert_eq!(of_everything, [of_everything[0]; 3], "though only the leader knows of the lease");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -42,11 +42,13 @@ pub(crate) async fn of_keys(store: &Store, at: ReadRevision) -> Result<KeysHash,
     Ok(KeysHash { hash: hasher.finalize(), revision, newest })
 }
 
-/// The checksum of everything: the keys at the newest revision, the leases and the alarms.
-pub(crate) async fn of_everything(store: &Store) -> Result<KeysHash, ReadFailure> {
+/// The checksum of everything: the keys at the newest revision, the leases and the alarms. Without the leases where the
+/// server `is_one_of_several`: only the leader knows them, and the others would seem to be damaged.
+pub(crate) async fn of_everything(store: &Store, is_one_of_several: bool) -> Result<KeysHash, ReadFailure> {
     let keys = of_keys(store, ReadRevision::Latest).await?;
     let mut hasher = Hasher::new_with_initial(keys.hash);
-    for (lease, record) in store.system.leases() {
+    let leases = if is_one_of_several { Vec::new() } else { store.system.leases() };
+    for (lease, record) in leases {
         hasher.update(&lease.0.to_be_bytes());
         hasher.update(&record.ttl_secs.to_be_bytes());
         hasher.update(&[record.revoking.into()]);

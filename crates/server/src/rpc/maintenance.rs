@@ -131,7 +131,7 @@ impl Maintenance for MaintenanceService {
         self.0.access(request.extensions()).administer()?;
         let _turn = self.0.begin_list(request.extensions(), false).await?;
         let begun = self.0.clock.now();
-        let hash = hash::of_everything(&self.0.store).await.map_err(failure::read)?;
+        let hash = hash::of_everything(&self.0.store, self.0.peers.is_some()).await.map_err(failure::read)?;
         self.0.metrics.maintenance.hash_secs.observe(self.0.clock.now().saturating_sub(begun));
         Ok(Response::new(HashResponse { header: self.0.header(hash.newest), hash: hash.hash }))
     }
