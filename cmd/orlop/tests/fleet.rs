@@ -738,6 +738,23 @@ async fn of_two_with_one_name_the_first_one_stops_and_says_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_comes_back_is_still_the_earlier_one_of_its_name() {
+    let cluster = Cluster::start();
+    let [mut sleeper, other] = members(&cluster, ["a", "b"]).await;
+    sleeper.program.signal(Signal::STOP);
+    while !other.leads().await {
+        pause().await;
+    }
+    let replacement = Member::start(&cluster, "a");
+    replacement.ready().await;
+    sleeper.program.signal(Signal::CONT);
+    sleeper.program.log_line("comes back");
+    sleeper.program.log_line("--name");
+    assert_eq!(sleeper.program.wait().0, Some(1));
+    put(&replacement.connect().await, "k", "v").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_server_of_a_version_too_far_away_is_refused_with_the_versions_that_go() {
     let cluster = Cluster::start();
     let mut leader = Member::start(&cluster, "a");

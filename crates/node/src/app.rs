@@ -32,6 +32,15 @@ const TIKV_CHANGES_MAX: usize = 5000;
 /// Every task that reads waits while a transaction is evaluated, and with them the heartbeats: this has to be far less than a lease.
 const TIKV_KEYS_NAMED_MAX: usize = 1_000_000;
 
+/// What a server that comes back keeps of the ones before it in the same process.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Past {
+    /// For so long it lets others lead, even if nobody does.
+    pub(crate) stand_after: Duration,
+    /// When the first one started, by the engine's clock: of two processes with one name the later one stays.
+    pub(crate) started_at: Duration,
+}
+
 /// What a server takes from the world outside and a test brings itself.
 #[derive(Clone)]
 pub struct World {
@@ -93,20 +102,19 @@ impl App {
     /// two costs no recovery.
     pub async fn build(config: &Config, world: World) -> Result<App, StartError> {
         let sockets = Sockets::bind(config).await?;
-        App::build_on(&sockets, config, world, Duration::ZERO).await
+        App::build_on(&sockets, config, world, Past::default()).await
     }
 
-    /// Opens the engine and the store, and serves on `sockets` then. Where others can lead the store this process lets
-    /// them for `stand_after`, even if nobody does.
+    /// Opens the engine and the store, and serves on `sockets` then.
     pub(crate) async fn build_on(
         sockets: &Sockets,
         config: &Config,
         world: World,
-        stand_after: Duration,
+        past: Past,
     ) -> Result<App, StartError> {
         let supervisor = Supervisor::new(Shutdown::new());
         let config = &with_name(config, world.random.as_ref());
-        let built = App::build_in(&supervisor, sockets, (config, world), stand_after).await;
+        let built = App::build_in(&supervisor, sockets, (config, world), past).await;
         if built.is_err() {
             supervisor.shutdown().begin();
         }
@@ -117,7 +125,7 @@ impl App {
         supervisor: &Supervisor,
         sockets: &Sockets,
         (config, world): (&Config, World),
-        stand_after: Duration,
+        past: Past,
     ) -> Result<App, StartError> {
         let tls = acceptor(config.client_tls.settings(), &world, supervisor).await?;
         let peer_tls = match config.engine {
@@ -138,7 +146,9 @@ impl App {
         let engine = metrics.measured(engine, world.clock.clone());
         let advertised = advertised(&config.advertise_client_urls, urls(&listeners, Serves::Everything));
         let peer_urls = advertised_to_peers(config, &listeners);
-        let opened = open_store(config, &world, (&engine, supervisor), (&listeners, &peer_urls)).await;
+        let peer_url = peer_urls.first().cloned().unwrap_or_default();
+        let presence = Presence { name: config.name.clone(), peer_url, started_at: past.started_at };
+        let opened = open_store(config, &world, (&engine, supervisor), (&listeners, presence)).await;
         let (store, candidate) = match opened {
             Ok(opened) => opened,
             Err(source) => {
@@ -147,7 +157,7 @@ impl App {
             }
         };
         if let Some(candidate) = candidate {
-            let lead = candidate.stand_after(stand_after).lead();
+            let lead = candidate.stand_after(past.stand_after).lead();
             let shutdown = supervisor.shutdown().clone();
             let stands = async move { shutdown.or(lead).await.unwrap_or(Ok(())) };
             supervisor.spawn("candidate", TaskKind::Essential, stands);
@@ -200,6 +210,10 @@ impl App {
     /// Which store it is.
     pub fn cluster_id(&self) -> u64 {
         self.store.cluster_id
+    }
+
+    pub(crate) fn started_at(&self) -> Duration {
+        self.store.started_at
     }
 
     /// How many keys there were when it was built.
@@ -315,7 +329,7 @@ async fn open_store(
     config: &Config,
     world: &World,
     (engine, supervisor): (&Arc<dyn Engine>, &Supervisor),
-    (listeners, peer_urls): (&[Listening], &[String]),
+    (listeners, presence): (&[Listening], Presence),
 ) -> Result<(Store, Option<Candidate>), OpenFailure> {
     let world = partition::World {
         engine: engine.clone(),
@@ -347,8 +361,7 @@ async fn open_store(
         let opening = Store::open(world, settings);
         return Ok((while_waiting(&doors, BEING_LOADED, opening).await?, None));
     }
-    let peer_url = peer_urls.first().cloned().unwrap_or_default();
-    let joining = Store::join(world, settings, Presence { name: config.name.clone(), peer_url });
+    let joining = Store::join(world, settings, presence);
     let (store, candidate) = while_waiting(&doors, BEING_LOADED, joining).await?;
     Ok((store, Some(candidate)))
 }

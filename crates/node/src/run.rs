@@ -88,6 +88,7 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
             console::greet(&config, &app);
             // Its clients are those of this store: it never comes back to another one.
             config.cluster_id = Some(app.cluster_id());
+            comeback.started_at(app.started_at());
         }
         let running = app.start();
         tokio::select! {
@@ -139,7 +140,7 @@ async fn build(
     comeback: &Comeback,
 ) -> Result<App, StartError> {
     loop {
-        match App::build_on(sockets, config, world.clone(), comeback.stand_after()).await {
+        match App::build_on(sockets, config, world.clone(), comeback.past()).await {
             Err(error) if !comeback.is_first() && is_of_files(&error) => {
                 warn!(%error, "this server cannot come back yet");
                 alive_for(READ_AGAIN_AFTER, "its files cannot be used", sockets, world).await;

@@ -159,6 +159,8 @@ pub struct Presence {
     pub name: String,
     /// Where other members reach it; empty where there are none.
     pub peer_url: String,
+    /// [`Store::started_at`] of when it has joined first; zero when this is the first time.
+    pub started_at: Duration,
 }
 
 /// A running store: the state of one process, be it that it leads, or that it follows another one that does.
@@ -328,7 +330,7 @@ impl Opening {
             leadership,
             role: Arc::default(),
             owner,
-            started_at: Duration::ZERO,
+            started_at: presence.started_at,
             presence,
         }
     }

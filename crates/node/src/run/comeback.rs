@@ -3,6 +3,7 @@ use std::time::Duration;
 use base::Failure;
 use server::Departure;
 
+use crate::app::Past;
 use crate::config::{Config, EngineKind};
 
 /// The pause before a server comes back: doubled each time, up to the maximum, so that what fails at once again does not
@@ -34,7 +35,7 @@ pub(super) struct Comeback {
     is_one_of_several: bool,
     leader_lease: Duration,
     pause: Duration,
-    stand_after: Duration,
+    past: Past,
     is_first: bool,
 }
 
@@ -44,7 +45,7 @@ impl Comeback {
             is_one_of_several: config.engine == EngineKind::Tikv,
             leader_lease: config.leader_lease,
             pause: PAUSE_MIN,
-            stand_after: Duration::ZERO,
+            past: Past::default(),
             is_first: true,
         }
     }
@@ -54,9 +55,14 @@ impl Comeback {
         self.is_first
     }
 
-    /// For how long the next one lets others lead.
-    pub(super) fn stand_after(&self) -> Duration {
-        self.stand_after
+    /// Notes when the first one started, by the engine's clock.
+    pub(super) fn started_at(&mut self, time: Duration) {
+        self.past.started_at = time;
+    }
+
+    /// What the next one begins with.
+    pub(super) fn past(&self) -> Past {
+        self.past
     }
 
     /// What becomes of a server that failed, after it has served for `lasted`.
@@ -67,7 +73,7 @@ impl Comeback {
         lasted: Duration,
     ) -> Return {
         self.is_first = false;
-        self.stand_after = Duration::ZERO;
+        self.past.stand_after = Duration::ZERO;
         // A panic is a mistake in the program: what it knows is not believed any more.
         if !self.is_one_of_several || failure.reason.contains("panicked") {
             return Return::Never;
@@ -76,7 +82,7 @@ impl Comeback {
             Some(Departure::Refused(_)) => return Return::Never,
             Some(Departure::CutOff { others }) => {
                 let in_vain = LED_IN_VAIN_LEASES * others.min(LED_IN_VAIN_MAX);
-                self.stand_after = self.leader_lease * (STAND_OFF_LEASES + in_vain);
+                self.past.stand_after = self.leader_lease * (STAND_OFF_LEASES + in_vain);
             }
             None => {}
         }
@@ -100,7 +106,7 @@ mod tests {
             is_one_of_several: true,
             leader_lease: LEASE,
             pause: PAUSE_MIN,
-            stand_after: Duration::ZERO,
+            past: Past::default(),
             is_first: true,
         }
     }
@@ -120,16 +126,16 @@ mod tests {
         }
         assert_eq!(decide(1), Return::After(PAUSE_MAX));
         assert_eq!(decide(60), Return::After(PAUSE_MIN));
-        assert!(!comeback.is_first() && comeback.stand_after().is_zero());
+        assert!(!comeback.is_first() && comeback.past().stand_after.is_zero());
     }
 
     #[test]
     fn one_that_was_cut_off_lets_others_lead_once() {
         let mut comeback = one_of_several();
         comeback.decide(&failure("cut off"), Some(Departure::CutOff { others: 0 }), Duration::ZERO);
-        assert_eq!(comeback.stand_after(), LEASE * 2);
+        assert_eq!(comeback.past().stand_after, LEASE * 2);
         comeback.decide(&failure("deposed"), None, Duration::ZERO);
-        assert!(comeback.stand_after().is_zero());
+        assert!(comeback.past().stand_after.is_zero());
     }
 
     #[test]
@@ -137,7 +143,7 @@ mod tests {
         let stands_after = |others| {
             let mut comeback = one_of_several();
             comeback.decide(&failure("cut off"), Some(Departure::CutOff { others }), Duration::ZERO);
-            comeback.stand_after()
+            comeback.past().stand_after
         };
         for others in 1..=LED_IN_VAIN_MAX {
             assert!(stands_after(others) > LEASE * 4 * others, "{others}");

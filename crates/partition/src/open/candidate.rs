@@ -387,7 +387,7 @@ fn lineage_of(place: usize, rooms: &Rooms, map: &PartitionMap) -> Lineage {
 impl Opening {
     /// This process as the leader of a term.
     pub(super) fn as_leader(&self, term: layout::log::Epoch) -> Leader {
-        let super::Presence { name, peer_url } = self.presence.clone();
+        let super::Presence { name, peer_url, .. } = self.presence.clone();
         Leader { epoch: term, incarnation: self.owner, name, peer_url }
     }
 }
