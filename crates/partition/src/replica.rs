@@ -161,9 +161,9 @@ impl Replica {
         }
     }
 
-    /// Follows the logs as far as is known to be published, without anybody's further word.
-    pub(crate) async fn catch_up_with_known(&self) -> Result<Revision, ReadFailure> {
-        let goal = self.fed.lock().goal;
+    /// Follows the logs as far as is known to be published, without anybody's further word: at least through `confirmed`.
+    pub(crate) async fn catch_up_with_known(&self, confirmed: Revision) -> Result<Revision, ReadFailure> {
+        let goal = self.fed.lock().goal.max(confirmed);
         self.catch_up(Through::Published(goal)).await?;
         self.catch_up(Through::AllButNewest).await
     }

@@ -1,7 +1,7 @@
 //! Whether this process leads, who does otherwise, and how it then learns what is the newest.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use async_trait::async_trait;
 use layout::meta::Leader;
@@ -35,6 +35,7 @@ pub(crate) struct Role {
     leading: watch::Sender<bool>,
     leader: watch::Sender<Option<Leader>>,
     authority: RwLock<Option<Arc<dyn Authority>>>,
+    confirmed: AtomicI64,
     /// Somebody has reason to believe that the leader has gone.
     look: Notify,
 }
@@ -46,6 +47,7 @@ impl Default for Role {
             leading: watch::Sender::new(false),
             leader: watch::Sender::new(None),
             authority: RwLock::default(),
+            confirmed: AtomicI64::new(0),
             look: Notify::new(),
         }
     }
@@ -96,9 +98,16 @@ impl Role {
     pub(crate) async fn ask(&self) -> Result<Confirmed, NotConfirmed> {
         let authority = self.authority.read().clone();
         match authority {
-            Some(authority) => authority.confirm().await,
+            Some(authority) => authority.confirm().await.inspect(|confirmed| {
+                self.confirmed.fetch_max(confirmed.revision.get(), Ordering::Relaxed);
+            }),
             None => Err(NotConfirmed::NoLeader("this server does not lead yet".to_owned())),
         }
+    }
+
+    /// The highest revision that a leader has confirmed to this process, and so has published.
+    pub(crate) fn confirmed(&self) -> Revision {
+        Revision::new(self.confirmed.load(Ordering::Relaxed))
     }
 
     pub(crate) fn look_now(&self) {

@@ -32,6 +32,8 @@ const RECORDS_PER_PAGE: usize = 8192;
 const BYTES_PER_PAGE: usize = 8 << 20;
 /// The index is read in so many pieces at the same time, each a page at a time. On TiKV they are cut where regions end.
 pub(super) const INDEX_PIECES_MAX: usize = 8;
+/// And the leases in so many.
+pub(super) const LEASE_PIECES: i64 = 8;
 
 /// What one snapshot tells of the user keys.
 pub(super) struct Loaded {
@@ -141,12 +143,11 @@ impl Opening {
     }
 
     pub(super) async fn load_index(&self, snapshot: &dyn Snapshot) -> Result<Index, ReadFailure> {
-        let Span { start, end } = self.settings.space.index_span();
-        let all = KeySpan { start: start.clone(), end: Some(end.clone()) };
+        let span = self.settings.space.index_span();
+        let all = KeySpan { start: span.start.clone(), end: Some(span.end.clone()) };
         let borders = self.world.engine.split_points(all, INDEX_PIECES_MAX).await?;
-        let (starts, ends) = (once(start).chain(borders.clone()), borders.into_iter().chain(once(end)));
         let mut loader = Index::loader();
-        let pieces = starts.zip(ends).map(|(start, end)| Span { start, end });
+        let pieces = cut(span, borders);
         let reading: Vec<_> =
             pieces.map(|piece| self.load_piece(snapshot, piece, loader.for_later_keys()).boxed()).collect();
         try_join_all(reading).await?.into_iter().for_each(|piece| loader.append(piece));
@@ -168,17 +169,27 @@ impl Opening {
         Ok(loader)
     }
 
-    async fn load_tables(&self, snapshot: &dyn Snapshot) -> Result<Tables, ReadFailure> {
-        let mut tables = Tables::default();
+    /// In pieces at the same time, because nobody writes while a new leader reads them. The ids that are drawn for leases spread evenly
+    /// over the positive numbers.
+    pub(super) async fn load_tables(&self, snapshot: &dyn Snapshot) -> Result<Tables, ReadFailure> {
         let space = &self.settings.space;
-        self.scan(snapshot, space.system_span(), |key, value| {
-            match space.decode_system(key, value)? {
+        let width = i64::MAX / LEASE_PIECES;
+        let borders = (1..LEASE_PIECES).map(|piece| space.lease_key(LeaseId(piece * width))).collect();
+        let read = |piece| async move {
+            let mut records = Vec::new();
+            self.scan(snapshot, piece, |key, value| {
+                space.decode_system(key, value).map(|record| records.push(record))
+            })
+            .await?;
+            Ok::<_, ReadFailure>(records)
+        };
+        let mut tables = Tables::default();
+        for record in try_join_all(cut(space.system_span(), borders).map(read)).await?.into_iter().flatten() {
+            match record {
                 SystemRecord::Lease(lease, record) => drop(tables.leases.insert(lease, record)),
                 SystemRecord::Alarm(alarm) => drop(tables.alarms.insert(alarm)),
             }
-            Ok(())
-        })
-        .await?;
+        }
         Ok(tables)
     }
 
@@ -227,4 +238,10 @@ impl Opening {
         }
         Ok(())
     }
+}
+
+/// The pieces of a span between these borders, which lie in it, in order.
+fn cut(Span { start, end }: Span, borders: Vec<Bytes>) -> impl Iterator<Item = Span> {
+    let (starts, ends) = (once(start).chain(borders.clone()), borders.into_iter().chain(once(end)));
+    starts.zip(ends).map(|(start, end)| Span { start, end })
 }

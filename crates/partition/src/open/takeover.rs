@@ -77,7 +77,11 @@ impl Opening {
                     self.settle([self.logs(), self.settings.space.system_span()]).await?;
                     // Before it keeps others from leading who have less to read. No further: the one that was silent may wake up before
                     // this one leads, and not know yet what it wrote.
-                    replica.catch_up_with_known().await?;
+                    tokio::select! {
+                        biased;
+                        caught_up = replica.catch_up_with_known(self.role.confirmed()) => caught_up?,
+                        () = self.silence_ends(lease, newest.0) => continue,
+                    };
                     replica.check_nothing_is_missing().await?;
                     newest
                 }
@@ -116,6 +120,17 @@ impl Opening {
             tokio::select! {
                 () = clock.sleep_until(clock.now() + lease.look()) => {}
                 () = self.role.asked_to_look() => {}
+            }
+        }
+    }
+
+    /// Completes when the system partition's log goes on behind `last`: this process has to learn who leads then.
+    async fn silence_ends(&self, lease: LeaderLease, last: Slot) {
+        let clock = &self.world.clock;
+        loop {
+            clock.sleep_until(clock.now() + lease.look()).await;
+            if self.newest(PartitionId::SYSTEM, last).await.is_ok_and(|(slot, _)| slot != last) {
+                return;
             }
         }
     }

@@ -7,13 +7,14 @@ use base::{ManualClock, SeededRandom, Shutdown};
 use bytes::Bytes;
 use engine::fault::{FaultEngine, ReadFault};
 use engine::{MemoryEngine, ReadError, Scan, ScanPage, Usage};
-use model::{Key, KeyMeta, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, Txn};
+use model::{Key, KeyMeta, KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue, Txn};
 use tokio::sync::Barrier;
 
-use super::loading::INDEX_PIECES_MAX;
+use super::loading::{INDEX_PIECES_MAX, LEASE_PIECES};
 use super::takeover::Silence;
 use super::*;
 use crate::replica::Through;
+use crate::{Authority, Confirmed, NotConfirmed};
 
 const LEASE: LeaderLease = LeaderLease { length: Duration::from_secs(2) };
 
@@ -43,9 +44,12 @@ struct Troubled {
     is_locked: watch::Sender<bool>,
     /// It cannot be read at all.
     is_away: AtomicBool,
+    /// Values never come.
+    has_slow_values: AtomicBool,
 }
 
-struct BehindLock(Box<dyn Snapshot>, watch::Receiver<bool>);
+/// With whether there is a lock, and whether values never come.
+struct BehindLock(Box<dyn Snapshot>, watch::Receiver<bool>, bool);
 
 #[async_trait]
 impl Snapshot for BehindLock {
@@ -54,7 +58,7 @@ impl Snapshot for BehindLock {
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        self.0.get_many(keys).await
+        if self.2 { std::future::pending().await } else { self.0.get_many(keys).await }
     }
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
@@ -93,7 +97,8 @@ impl Engine for Troubled {
         if self.is_away.load(Ordering::Relaxed) {
             return Err(ReadError::Unavailable("away".to_owned()));
         }
-        Ok(Box::new(BehindLock(self.inner.snapshot().await?, self.is_locked.subscribe())))
+        let has_slow_values = self.has_slow_values.load(Ordering::Relaxed);
+        Ok(Box::new(BehindLock(self.inner.snapshot().await?, self.is_locked.subscribe(), has_slow_values)))
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
@@ -186,27 +191,60 @@ async fn an_owner_whose_batch_is_stuck_leaves_the_lead_to_others_until_that_has_
     assert_eq!(engine.within(2 * LEASE.length, &mut leading).await, Some(Ok(())));
 }
 
-#[tokio::test]
-async fn who_was_catching_up_goes_on_with_that_before_it_keeps_others_from_leading() {
+/// As [`beside_a_dead_leader`], which has published a revision that the candidate lacks. It reaches the engine through the wrapper.
+async fn behind_a_dead_leader() -> (Arc<Troubled>, Arc<FaultEngine>, [Store; 2], Candidate) {
     let engine = Arc::new(Troubled::default());
     let dead = leader_on(engine.clone(), Some(LEASE)).await;
     // Of several logs none tells what is published.
     let key = Key::new("k").unwrap();
     dead.keys.split(key.clone()).await.unwrap();
-    let held = Arc::new(FaultEngine::new(engine.clone()));
-    let world = World { engine: held.clone(), ..engine.world(2) };
+    let wrapper = Arc::new(FaultEngine::new(engine.clone()));
+    let world = World { engine: wrapper.clone(), ..engine.world(2) };
     let (store, candidate) = Store::join(world, leased(), Presence::default()).await.unwrap();
     let (value, lease) = (PutValue::Set("".into()), PutLease::Set(LeaseId::NONE));
-    let put = Txn::only(Op::Put(PutOp { key, value, lease, return_previous: false }));
-    let published = dead.keys.txn(put).await.unwrap().revision;
-    held.script_reads([ReadFault::Unavailable]);
-    store.replica().catch_up(Through::Published(published)).await.unwrap_err();
+    dead.keys.txn(Txn::only(Op::Put(PutOp { key, value, lease, return_previous: false }))).await.unwrap();
+    (engine, wrapper, [dead, store], candidate)
+}
 
-    let takeover = held.hold_next_commit();
-    tokio::select! {
-        led = engine.within(3 * LEASE.length, candidate.lead()) => panic!("{led:?}"),
-        () = takeover.reached() => assert_eq!(store.keys.published(), published),
+#[async_trait]
+impl Authority for Confirmed {
+    async fn confirm(&self) -> Result<Confirmed, NotConfirmed> {
+        Ok(*self)
     }
+}
+
+#[tokio::test]
+async fn who_was_catching_up_goes_on_with_that_before_it_keeps_others_from_leading() {
+    for has_only_asked in [false, true] {
+        let (engine, wrapper, [dead, store], candidate) = behind_a_dead_leader().await;
+        let revision = dead.keys.published();
+        if has_only_asked {
+            store.ask_through(Arc::new(Confirmed { revision, compacted: None }));
+            store.role.ask().await.unwrap();
+        } else {
+            wrapper.script_reads([ReadFault::Unavailable]);
+            store.replica().catch_up(Through::Published(revision)).await.unwrap_err();
+        }
+        let takeover = wrapper.hold_next_commit();
+        tokio::select! {
+            led = engine.within(3 * LEASE.length, candidate.lead()) => panic!("{led:?}"),
+            () = takeover.reached() => assert_eq!(store.keys.published(), revision),
+        }
+    }
+}
+
+#[tokio::test]
+async fn who_is_still_catching_up_learns_that_another_one_leads() {
+    let (engine, _, [dead, store], candidate) = behind_a_dead_leader().await;
+    store.ask_through(Arc::new(Confirmed { revision: dead.keys.published(), compacted: None }));
+    store.role.ask().await.unwrap();
+    engine.has_slow_values.store(true, Ordering::Relaxed);
+    let mut leading = pin!(candidate.lead());
+    assert_eq!(engine.within(2 * LEASE.length, &mut leading).await, None);
+    let next =
+        engine.within(2 * LEASE.length, Store::open(engine.world(3), leased())).await.unwrap().unwrap();
+    assert_eq!(engine.within(LEASE.beat(), &mut leading).await, None);
+    assert_eq!(store.term(), next.term());
 }
 
 #[tokio::test]
@@ -285,4 +323,19 @@ async fn the_pieces_of_the_index_are_read_at_the_same_time_and_are_one_afterward
     let index = engine.within(LEASE.length, opening.load_index(&snapshot)).await.unwrap().unwrap();
     assert_eq!(index.sample(&KeyRange::all(), Revision::FIRST, usize::MAX), keys);
     assert!(index.len() == keys.len() && keys.iter().all(|key| index.newest(key) == Some(meta)));
+}
+
+#[tokio::test]
+async fn the_pieces_of_the_leases_are_read_at_the_same_time_and_leave_none_out() {
+    let engine = Arc::new(Troubled::default());
+    let system = leader_on(engine.clone(), None).await.system;
+    let border = i64::MAX / LEASE_PIECES;
+    for id in [i64::MIN, -1, 1, border - 1, border, 7 * border, i64::MAX] {
+        system.grant(LeaseId(id), LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    }
+    system.raise(layout::system::Alarm::NoSpace).await.unwrap();
+    let snapshot = Together(engine.snapshot().await.unwrap(), Barrier::new(LEASE_PIECES.try_into().unwrap()));
+    let opening = Opening::new(engine.world(1), leased(), Presence::default());
+    let tables = engine.within(LEASE.length, opening.load_tables(&snapshot)).await.unwrap().unwrap();
+    assert_eq!((tables.leases, tables.alarms.len()), (system.leases().into_iter().collect(), 1));
 }
