@@ -160,7 +160,7 @@ impl Entry {
         }
         let (known, older) = (self.member.started_at, self.member.incarnation);
         // Each leader begins to listen anew, and may hear of the later one first.
-        if !member.started_at.is_zero() && member.started_at < known {
+        if !member.started_at.is_zero() && member.started_at < known && !self.left {
             return Err(Refused::Replaced);
         }
         if older != member.incarnation {
@@ -259,6 +259,16 @@ mod tests {
             [started(4, 0.0)],
             "who does not say when is taken for the later one"
         );
+    }
+
+    #[test]
+    fn an_older_one_that_comes_back_is_let_in_when_the_later_one_has_left() {
+        let started = |incarnation, at| Member { started_at: secs(at), ..member("a", incarnation) };
+        let mut members = Members::new(LEASE);
+        members.heard(started(2, 20.0), secs(0.0)).unwrap();
+        members.left("a", 2);
+        members.heard(started(1, 10.0), secs(0.1)).unwrap();
+        assert_eq!(members.live(secs(0.1)), [started(1, 10.0)]);
     }
 
     #[test]

@@ -37,7 +37,7 @@ const TIKV_KEYS_NAMED_MAX: usize = 1_000_000;
 pub(crate) struct Past {
     /// For so long it lets others lead, even if nobody does.
     pub(crate) stand_after: Duration,
-    /// When the first one started, by the engine's clock: of two processes with one name the later one stays.
+    /// About when the first one started, by the engine's clock: of two processes with one name the later one stays.
     pub(crate) started_at: Duration,
 }
 

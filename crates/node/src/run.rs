@@ -88,8 +88,8 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
             console::greet(&config, &app);
             // Its clients are those of this store: it never comes back to another one.
             config.cluster_id = Some(app.cluster_id());
-            comeback.started_at(app.started_at());
         }
+        comeback.started_at(app.started_at());
         let running = app.start();
         tokio::select! {
             () = running.failed() => {}

@@ -11,7 +11,8 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStderr, ChildStdout, Command, Output, Stdio};
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -65,6 +66,9 @@ pub struct Program {
     log: Log,
 }
 
+/// A program that logs nothing for so long, while a test waits for that or for its end, is not going to.
+const SILENCE_DEADLINE: Duration = Duration::from_secs(900);
+
 /// What a program has logged. It is read all the time: a program that nobody listens to stands still at some point.
 struct Log {
     lines: mpsc::Receiver<String>,
@@ -89,7 +93,13 @@ impl Log {
 
     /// The next line; none when the program has ended.
     fn next(&mut self) -> Option<String> {
-        let line = self.lines.recv().ok()?;
+        let line = match self.lines.recv_timeout(SILENCE_DEADLINE) {
+            Ok(line) => line,
+            Err(RecvTimeoutError::Disconnected) => return None,
+            Err(RecvTimeoutError::Timeout) => {
+                panic!("what this test waits for is not logged: {}", self.taken)
+            }
+        };
         self.taken.push_str(&line);
         Some(line)
     }

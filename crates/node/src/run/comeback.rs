@@ -55,9 +55,10 @@ impl Comeback {
         self.is_first
     }
 
-    /// Notes when the first one started, by the engine's clock.
+    /// Notes when this one started, by the engine's clock.
     pub(super) fn started_at(&mut self, time: Duration) {
-        self.past.started_at = time;
+        // The next is later than this one, whose last words may still be on their way, and not later than another process.
+        self.past.started_at = time + Duration::from_millis(1);
     }
 
     /// What the next one begins with.
