@@ -3,8 +3,8 @@
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::block_in_place;
 
-/// Does `work` here and now. If it `is_long`, another thread takes this one's tasks over meanwhile, which costs some tens of
-/// microseconds: a few such computations would else hold up all tasks, and with them the heartbeats of a server in a fleet.
+/// Does `work` here and now. If it `is_long`, another thread takes this one's tasks over meanwhile, which costs a switch of
+/// threads: a few such computations would else hold up all tasks, and with them the heartbeats of a server in a fleet.
 ///
 /// What shares its task with the caller waits all the same, and so does everything where one thread runs all tasks.
 pub fn without_holding_up<T>(is_long: bool, work: impl FnOnce() -> T) -> T {

@@ -11,7 +11,7 @@ use crate::error::ReadFailure;
 use crate::outcome::RangeOutcome;
 use crate::values::{Found, Values};
 
-/// So many versions are sorted while other tasks wait, in some 10 ms. Five million took 4 s.
+/// So many versions are sorted while other tasks wait. Five million took 4 s.
 const SORTED_IN_TURN_MAX: usize = 50_000;
 
 /// Whether the versions are wanted in the order of their keys and unfiltered, so that the limit can cut first.
