@@ -37,7 +37,7 @@ pub(crate) struct Basis {
     /// What who only looks may be told.
     pub(crate) newest: Revision,
     pub(crate) leases: Arc<dyn Leases>,
-    /// What an owner beside the leader refuses; where the leader is it has been refused before.
+    /// What they forbid is refused: who let it in may not have known of them.
     pub(crate) alarms: Vec<Alarm>,
 }
 
@@ -62,7 +62,12 @@ impl Source {
         match self {
             Source::Here { numbering, leases, .. } => {
                 let numbers = if count > 0 { Some(numbering.take(count).await) } else { None };
-                Ok(Basis { numbers, newest: shared.newest(), leases: leases.clone(), alarms: Vec::new() })
+                Ok(Basis {
+                    numbers,
+                    newest: shared.newest(),
+                    leases: leases.clone(),
+                    alarms: leases.alarms(),
+                })
             }
             Source::Leader(asking) => {
                 let grant = asking.take(count, leases()).await?;

@@ -42,7 +42,7 @@ impl Backend {
     /// stays until somebody clears it, over any restart, as in etcd.
     pub(crate) async fn admit(&self, cost_bytes: u64) -> Result<(), Status> {
         let system = &self.store.system;
-        // Who does not lead hears of alarms late. What it writes as an owner is refused by what the leader says with each batch.
+        // Who does not lead hears of alarms late. Whatever passes here is refused with its batch, by what the leader knows then.
         let knows_alarms = self.peers.as_ref().is_none_or(|peers| peers.standing.leads_here());
         if knows_alarms && system.is_raised(Alarm::Corrupt) {
             return Err(EtcdError::Corrupt.into());

@@ -8,9 +8,9 @@ use layout::log::{Body, PartitionId, Slot, SystemChange};
 use layout::system::{Alarm, LeaseRecord};
 use model::{LeaseId, LeaseTtl, Revision};
 use parking_lot::Mutex;
-use partition::{SystemFailure, SystemFollower};
+use partition::{SystemFailure, SystemFollower, TxnFailure};
 
-use crate::common::{Machine, retentive};
+use crate::common::{Machine, delete, put, retentive};
 
 fn ttl(secs: i64) -> LeaseTtl {
     LeaseTtl::clamped(secs, 1).unwrap()
@@ -164,4 +164,16 @@ async fn trimming_that_the_engine_refused_is_done_later() {
     }
     let slots = machine.slots(PartitionId::SYSTEM).await;
     assert!(slots.len() < 1300, "{} slots", slots.len());
+}
+
+/// Also what was let in by a server that did not lead yet, and did not know of the alarm.
+#[tokio::test]
+async fn a_leader_refuses_what_an_alarm_forbids() {
+    let machine = Machine::start(retentive()).await;
+    machine.put("a", "1").await;
+    machine.store.system.raise(Alarm::NoSpace).await.unwrap();
+    assert_eq!(machine.txn(put("a", "2")).await, Err(TxnFailure::Alarm(Alarm::NoSpace)));
+    machine.txn(delete("a")).await.unwrap();
+    machine.store.system.raise(Alarm::Corrupt).await.unwrap();
+    assert_eq!(machine.txn(delete("a")).await, Err(TxnFailure::Alarm(Alarm::Corrupt)));
 }
