@@ -5,14 +5,13 @@ use base::{Clock, Random, Shutdown, Supervisor, SystemClock, SystemRandom, TaskK
 use engine::{Engine, Limits};
 use partition::{BatchLimits, Candidate, LeaderLease, OpenFailure, Presence, Settings, Store};
 use prometheus_client::registry::Registry;
-use server::tls::{TlsAcceptor, TlsError, TlsSettings};
-use server::{
-    ClientLimits, Fleet, Metrics, Permissions, PermissionsError, Server, Serves, Tracing, while_waiting,
-};
+use server::tls::TlsError;
+use server::{ClientLimits, Fleet, Metrics, PermissionsError, Server, Serves, Tracing, while_waiting};
 use thiserror::Error;
 use tracing::{debug, warn};
 
 use crate::config::{Config, EngineKind, ListenUrl, TlsConfig};
+use crate::credentials::Credentials;
 use crate::engines::{BEING_LOADED, EngineError, open_engine, tend};
 use crate::limits::connections_max;
 use crate::listen::{ListenError, Listening, Sockets, open_to_clients};
@@ -33,12 +32,14 @@ const TIKV_CHANGES_MAX: usize = 5000;
 const TIKV_KEYS_NAMED_MAX: usize = 1_000_000;
 
 /// What a server that comes back keeps of the ones before it in the same process.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Past {
     /// For so long it lets others lead, even if nobody does.
     pub(crate) stand_after: Duration,
     /// About when the first one started, by the engine's clock: of two processes with one name the later one stays.
     pub(crate) started_at: Duration,
+    /// As they could be used last: a server that runs goes on over a mistake in their files too.
+    pub(crate) credentials: Option<Credentials>,
 }
 
 /// What a server takes from the world outside and a test brings itself.
@@ -86,6 +87,7 @@ pub enum StartError {
 
 /// A server that is ready: its data is loaded, its addresses are bound, and nothing is served yet.
 pub struct App {
+    credentials: Credentials,
     supervisor: Supervisor,
     engine: Arc<dyn Engine>,
     store: Store,
@@ -127,17 +129,11 @@ impl App {
         (config, world): (&Config, World),
         past: Past,
     ) -> Result<App, StartError> {
-        let tls = acceptor(config.client_tls.settings(), &world, supervisor).await?;
-        let peer_tls = match config.engine {
-            EngineKind::Tikv => {
-                acceptor(config.peer_tls.settings(&config.client_tls), &world, supervisor).await?
-            }
-            EngineKind::Embedded | EngineKind::Memory => None,
+        let credentials = match past.credentials {
+            Some(credentials) => credentials.follow_again(&world.clock, supervisor),
+            None => Credentials::open(config, &world.clock, supervisor).await?,
         };
-        let permissions = match &config.client_permissions_file {
-            Some(file) => Some(Permissions::open(file.clone(), world.clock.clone(), supervisor).await?),
-            None => None,
-        };
+        let Credentials { tls, peer_tls, permissions } = credentials.clone();
         let listeners = sockets.listeners(tls.as_ref(), peer_tls.as_ref());
         warn_of_the_clear(config);
         let mut registry = Registry::default();
@@ -180,6 +176,7 @@ impl App {
         };
         let server = Server::new(parts);
         Ok(App {
+            credentials,
             supervisor: supervisor.clone(),
             engine,
             store: served,
@@ -210,6 +207,10 @@ impl App {
     /// Which store it is.
     pub fn cluster_id(&self) -> u64 {
         self.store.cluster_id
+    }
+
+    pub(crate) fn credentials(&self) -> Credentials {
+        self.credentials.clone()
     }
 
     pub(crate) fn started_at(&self) -> Duration {
@@ -261,18 +262,6 @@ async fn until_shown(store: &Store, clock: &dyn Clock) {
             _ = leading.wait_for(|leads| *leads) => {}
             () = clock.sleep_until(clock.now() + ASK_AGAIN_AFTER) => {}
         }
-    }
-}
-
-/// Reads the certificates, if there are any.
-async fn acceptor(
-    settings: Option<TlsSettings>,
-    world: &World,
-    supervisor: &Supervisor,
-) -> Result<Option<TlsAcceptor>, TlsError> {
-    match settings {
-        Some(settings) => TlsAcceptor::open(settings, world.clock.clone(), supervisor).await.map(Some),
-        None => Ok(None),
     }
 }
 

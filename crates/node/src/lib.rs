@@ -17,6 +17,7 @@ mod clock_faults;
 mod commands;
 pub mod config;
 pub mod console;
+mod credentials;
 mod data_dir;
 #[cfg(feature = "planted")]
 mod engine_faults;

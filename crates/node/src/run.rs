@@ -89,7 +89,7 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
             // Its clients are those of this store: it never comes back to another one.
             config.cluster_id = Some(app.cluster_id());
         }
-        comeback.started_at(app.started_at());
+        comeback.remember(&app);
         let running = app.start();
         tokio::select! {
             () = running.failed() => {}
@@ -131,8 +131,7 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
     }
 }
 
-/// Builds a server. One that comes back waits for files that it cannot use at the moment: they were right before, and a server that
-/// runs goes on without them too.
+/// Builds a server. One that comes back waits for files of the engine that it cannot use at the moment: they were right before.
 async fn build(
     sockets: &Sockets,
     config: &Config,
@@ -141,7 +140,7 @@ async fn build(
 ) -> Result<App, StartError> {
     loop {
         match App::build_on(sockets, config, world.clone(), comeback.past()).await {
-            Err(error) if !comeback.is_first() && is_of_files(&error) => {
+            Err(error @ StartError::Engine(_)) if !comeback.is_first() => {
                 warn!(%error, "this server cannot come back yet");
                 alive_for(READ_AGAIN_AFTER, "its files cannot be used", sockets, world).await;
             }
@@ -155,14 +154,6 @@ async fn alive_for(pause: Duration, why: &'static str, sockets: &Sockets, world:
     let listeners = sockets.in_the_clear().listeners(None, None);
     let pause = world.clock.sleep_until(world.clock.now() + pause);
     while_waiting(&open_to_clients(&listeners), why, pause).await;
-}
-
-/// Whether a server that has run before can be kept from it by files alone.
-fn is_of_files(error: &StartError) -> bool {
-    match error {
-        StartError::Tls(_) | StartError::Permissions(_) | StartError::Engine(_) => true,
-        StartError::Listen(_) | StartError::Store { .. } => false,
-    }
 }
 
 fn stop_early(signal: Signal) -> Result<(), RunError> {
@@ -198,7 +189,7 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
-    use crate::config::{Command, Source, read};
+    use crate::config::{Command, EngineKind, Source, read};
 
     /// A server in memory on a free port.
     struct InMemory;
@@ -217,20 +208,20 @@ mod tests {
         }
     }
 
-    /// Who sleeps first wakes up when a probe has been answered, and somebody has written the file.
-    struct Writing {
+    /// Who sleeps first wakes up when a probe has been answered, and somebody has removed the file.
+    struct Removing {
         probed: SocketAddr,
         file: PathBuf,
-        is_written: AtomicBool,
+        is_removed: AtomicBool,
     }
 
-    impl Clock for Writing {
+    impl Clock for Removing {
         fn now(&self) -> Duration {
             Duration::ZERO
         }
 
         fn sleep_until(&self, _: Duration) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
-            if self.is_written.swap(true, Ordering::Relaxed) {
+            if self.is_removed.swap(true, Ordering::Relaxed) {
                 return Box::pin(pending());
             }
             Box::pin(async {
@@ -239,24 +230,43 @@ mod tests {
                 let mut answer = [0; 15];
                 probe.read_exact(&mut answer).await.unwrap();
                 assert_eq!(&answer, b"HTTP/1.1 200 OK");
-                fs::write(&self.file, "").unwrap();
+                fs::remove_file(&self.file).unwrap();
             })
         }
     }
 
     #[tokio::test]
-    async fn only_one_that_comes_back_waits_for_its_files() {
+    async fn one_that_comes_back_goes_on_with_the_permissions_that_were_right_last() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("permissions.toml");
+        fs::write(&file, "").unwrap();
         let Ok(Command::Serve(mut config)) = read(&InMemory) else { panic!() };
         config.client_permissions_file = Some(file.clone());
+        let (sockets, world) = (Sockets::bind(&config).await.unwrap(), World::default());
+        let mut comeback = Comeback::new(&config);
+        let app = build(&sockets, &config, &world, &comeback).await.unwrap();
+        comeback.remember(&app);
+        app.start().drain().await.unwrap();
+        fs::write(&file, "a typo").unwrap();
+        let refused = build(&sockets, &config, &world, &Comeback::new(&config)).await.err().unwrap();
+        assert!(matches!(refused, StartError::Permissions(_)), "{refused}");
+        build(&sockets, &config, &world, &comeback).await.unwrap().start().drain().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_one_that_comes_back_waits_for_the_files_of_its_engine() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("data");
+        fs::write(&file, "no directory").unwrap();
+        let Ok(Command::Serve(mut config)) = read(&InMemory) else { panic!() };
+        (config.engine, config.data_dir) = (EngineKind::Embedded, file.clone());
         let sockets = Sockets::bind(&config).await.unwrap();
         let probed = sockets.listeners(None, None)[0].url.address;
-        let clock = Arc::new(Writing { probed, file, is_written: AtomicBool::new(false) });
+        let clock = Arc::new(Removing { probed, file, is_removed: AtomicBool::new(false) });
         let world = World { clock, ..World::default() };
         let mut comeback = Comeback::new(&config);
         let refused = build(&sockets, &config, &world, &comeback).await.err().unwrap();
-        assert!(matches!(refused, StartError::Permissions(_)), "{refused}");
+        assert!(matches!(refused, StartError::Engine(_)), "{refused}");
         let failure = Failure { task: "sequencer", reason: "deposed".to_owned() };
         comeback.decide(&failure, None, Duration::ZERO);
         let app = build(&sockets, &config, &world, &comeback).await.unwrap();

@@ -14,8 +14,8 @@ use base::{Clock, Supervisor, TaskKind};
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What tells whether files have changed, without reading them: for each, which one it is, its size and its times;
-/// none for one that is not there.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// none for one that is not there. The default is that of no files: any have changed since.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stamps(Vec<Option<[i64; 7]>>);
 
 /// What is made of files, and is made anew when they change.

@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use thiserror::Error;
 use tracing::{info, warn};
 
-use crate::files::{Followed, blocking, follow, read, stamps};
+use crate::files::{Followed, Stamps, blocking, follow, read, stamps};
 use crate::tls::ClientName;
 pub(crate) use access::Access;
 use rules::Rules;
@@ -54,6 +54,11 @@ impl Permissions {
         let current = Arc::new(Current { file, rules: RwLock::new(Arc::new(rules?)) });
         follow(current.clone(), seen, clock, supervisor);
         Ok(Permissions(current))
+    }
+
+    /// Has a task of another `supervisor` follow the file, when the one before has ended. It is read within a second.
+    pub fn follow_again(&self, clock: Arc<dyn Clock>, supervisor: &Supervisor) {
+        follow(self.0.clone(), Stamps::default(), clock, supervisor);
     }
 
     /// What a client may do by the rules of now; the one without a name is everybody.

@@ -3,7 +3,7 @@ use std::time::Duration;
 use base::Failure;
 use server::Departure;
 
-use crate::app::Past;
+use crate::app::{App, Past};
 use crate::config::{Config, EngineKind};
 
 /// The pause before a server comes back: doubled each time, up to the maximum, so that what fails at once again does not
@@ -30,7 +30,6 @@ pub(super) enum Return {
 }
 
 /// Decides whether, when and how a server comes back.
-#[derive(Debug)]
 pub(super) struct Comeback {
     is_one_of_several: bool,
     leader_lease: Duration,
@@ -55,15 +54,16 @@ impl Comeback {
         self.is_first
     }
 
-    /// Notes when this one started, by the engine's clock.
-    pub(super) fn started_at(&mut self, time: Duration) {
+    /// Keeps what the next one takes over from this one.
+    pub(super) fn remember(&mut self, app: &App) {
         // The next is later than this one, whose last words may still be on their way, and not later than another process.
-        self.past.started_at = time + Duration::from_millis(1);
+        self.past.started_at = app.started_at() + Duration::from_millis(1);
+        self.past.credentials = Some(app.credentials());
     }
 
     /// What the next one begins with.
     pub(super) fn past(&self) -> Past {
-        self.past
+        self.past.clone()
     }
 
     /// What becomes of a server that failed, after it has served for `lasted`.

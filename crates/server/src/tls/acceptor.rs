@@ -83,6 +83,11 @@ impl TlsAcceptor {
         Ok(acceptor)
     }
 
+    /// Has a task of another `supervisor` follow the files, when the one before has ended. They are read within a second.
+    pub fn follow_again(&self, supervisor: &Supervisor) {
+        follow(self.current.clone(), Stamps::default(), self.clock.clone(), supervisor);
+    }
+
     async fn read(settings: TlsSettings, clock: Arc<dyn Clock>) -> Result<(TlsAcceptor, Stamps), TlsError> {
         let (seen, current) = blocking(move || {
             let seen = stamps(&files_of(&settings));
