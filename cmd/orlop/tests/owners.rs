@@ -14,17 +14,23 @@ mod proxy;
 mod writers;
 
 use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Clock, SystemClock};
+use bytes::Bytes;
 use clients::{free_address, get, http, pause, put, report, try_get, wanting_a_leader, watch_range, went_on};
 use cluster::Cluster;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
+use http_body_util::StreamBody;
+use hyper::Request;
+use hyper::body::Frame;
 use members::{Member, PATIENT, members_with};
 use older::{Known, Older};
 use program::{failed, output};
+use proto::codec::framed;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -36,6 +42,10 @@ use proto::etcdserverpb::{
 };
 use proxy::{Proxy, start_behind_proxy_with};
 use rustix::process::Signal;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::body::Body;
+use tonic::codegen::Service;
 use tonic::{Code, Status};
 use writers::{Written, all_events, check, never, unknown, writers};
 
@@ -547,6 +557,35 @@ async fn a_watch_that_wants_a_leader_ends_where_none_is_reached() {
     proxy.heal(1);
     while client.watch(wanting_a_leader(tokio_stream::pending())).await.is_err() {
         pause().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_began_before_the_first_split_follows_its_partition() {
+    let cluster = Cluster::start();
+    let [leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let mut channel = leader.connect().await;
+    // One for each half: whichever is given away.
+    let mut begun = Vec::new();
+    for key in ["a", "z"] {
+        let (says, said) = mpsc::channel::<Result<Frame<Bytes>, Status>>(1);
+        let call = Request::post("/etcdserverpb.KV/Put").header("content-type", "application/grpc");
+        let call = call.body(Body::new(StreamBody::new(ReceiverStream::new(said)))).unwrap();
+        poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+        begun.push((key, says, channel.call(call)));
+    }
+    // Behind their headers on the same connection.
+    put(&channel, "k", "1").await.unwrap();
+    let endpoint = format!("--endpoints=http://{}", leader.address);
+    assert!(output(&["partition", "split", "m", &endpoint], &[]).status.success());
+    owns(&[&leader, &other], &[1, 1]).await;
+    for (key, says, answer) in begun {
+        let message = framed(&PutRequest { key: key.into(), value: "late".into(), ..PutRequest::default() });
+        says.send(Ok(Frame::data(message.unwrap()))).await.unwrap();
+        drop(says);
+        let answer = answer.await.unwrap();
+        assert_eq!(answer.headers().get("grpc-message"), None, "{key}");
+        assert_eq!(get(&channel, key).await.as_deref(), Some("late"));
     }
 }
 

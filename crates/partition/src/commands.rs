@@ -30,11 +30,6 @@ impl Commands {
         place.and_then(|place| self.of_one.at(place)).unwrap_or_else(|| self.of_several.clone())
     }
 
-    /// Whoever carries out anything, and fetches what it needs for that.
-    pub(crate) fn for_any(&self) -> mpsc::Sender<Command> {
-        self.of_several.clone()
-    }
-
     /// How many commands wait in all queues.
     pub(crate) fn waiting(&self) -> usize {
         let queues = self.of_one.all().into_iter().chain([self.of_several.clone()]);

@@ -258,6 +258,11 @@ impl Peers {
         self.leaderless.clone()
     }
 
+    /// Whether the leader gives partitions to others, once there are several.
+    pub(crate) fn spreads(&self) -> bool {
+        self.spreads
+    }
+
     /// Whether others than the leader may own partitions: not where there is only one.
     pub(crate) fn has_owners(&self) -> bool {
         self.spreads && self.keys.partition_count() > 1

@@ -30,12 +30,6 @@ pub(crate) struct SendAgain {
     pub(crate) supervisor: Supervisor,
 }
 
-/// Whether it came when there was one partition, of which there are `count` by now. Nobody but the leader owned anything then, so its
-/// caller looks for no owner: it is carried out here, wherever its keys have gone.
-fn is_before_first_split(command: &Command, count: usize) -> bool {
-    matches!(command, Command::Txn(_, reply) if reply.partitions == 1 && count > 1)
-}
-
 impl Sequencer {
     /// Holds all logs that the commands need, and answers them with the commands: without those that are another one's by
     /// now, for which that is found. `None` when the only partition is away: its owner carries the commands out.
@@ -47,11 +41,7 @@ impl Sequencer {
             Reach::One(place, log) => match log.hold_unless_away().await {
                 Some(held) => return Some((vec![held], self.sort_out(*place, commands))),
                 None => {
-                    let count = self.shared.look_up(PartitionMap::count);
-                    let (early, others): (Vec<_>, _) =
-                        commands.into_iter().partition(|command| is_before_first_split(command, count));
-                    others.into_iter().for_each(|command| command.fail(TxnFailure::Elsewhere));
-                    self.send_again(early);
+                    commands.into_iter().for_each(|command| command.fail(TxnFailure::Elsewhere));
                     return None;
                 }
             },
@@ -102,14 +92,13 @@ impl Sequencer {
         };
         let others: Vec<_> =
             self.shared.look_up(|map| commands.extract_if(.., |command| !is_own(command, map)).collect());
-        self.send_again(others);
+        if !others.is_empty() {
+            self.send_again(others);
+        }
         commands
     }
 
     fn send_again(&self, others: Vec<Command>) {
-        if others.is_empty() {
-            return;
-        }
         let Some(SendAgain { commands, supervisor }) = self.source.send_again() else {
             return others.into_iter().for_each(|command| command.fail(TxnFailure::Elsewhere));
         };
@@ -118,14 +107,13 @@ impl Sequencer {
         supervisor.spawn("sent again", TaskKind::Request, async move {
             for mut command in others {
                 let stopping = TxnFailure::Unavailable("the store is stopping".to_owned());
-                let is_early = is_before_first_split(&command, shared.look_up(PartitionMap::count));
                 let (Some(all), Command::Txn(txn, reply)) = (commands.upgrade(), &mut command) else {
                     command.fail(stopping);
                     continue;
                 };
                 let queue = shared.look_up(|map| {
                     reply.partitions = map.count();
-                    if is_early { all.for_any() } else { all.for_txn(txn, map) }
+                    all.for_txn(txn, map)
                 });
                 drop(all);
                 if let Err(unsent) = queue.send(command).await {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use base::{Clock, ManualClock, SeededRandom, Shutdown, Supervisor};
 use engine::fault::{CommitFault, FaultEngine, ReadFault};
 use engine::{Engine, MemoryEngine};
-use futures_util::FutureExt;
 use futures_util::future::{join, join3};
 use layout::log::{Epoch, Incarnation};
 use layout::map::PartitionMap;
@@ -487,28 +486,6 @@ async fn a_partition_that_is_called_back_to_be_split_does_not_count_as_fetched()
         });
         split.unwrap();
         assert_eq!((assignments.fetched(0), assignments.failures(member)), (0, 0));
-    })
-    .await;
-}
-
-/// Its caller has seen one partition, and so looks for no owner.
-#[tokio::test]
-async fn what_has_waited_since_before_the_first_split_is_carried_out_though_its_partition_is_away() {
-    let leader = leader_on(Arc::default()).await;
-    // Behind all the room that there is, which is taken until the first one is done.
-    let mut before = Box::pin(leader.keys.txn(put("b", &"v".repeat(128 << 20))));
-    let mut early = Box::pin(leader.keys.txn(put("a", "x")));
-    assert!(before.as_mut().now_or_never().is_none() && early.as_mut().now_or_never().is_none());
-    before.await.unwrap();
-    leader.keys.split(key("m")).await.unwrap();
-    over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, hears| {
-        says.send(FromOwner::Owns(tenure)).unwrap();
-        tokio::select! {
-            done = &mut early => panic!("{done:?}"),
-            heard = hears.recv() => assert_eq!(heard, Some(ToOwner::Recall(tenure))),
-        }
-        says.send(FromOwner::Released(tenure)).unwrap();
-        early.await.unwrap();
     })
     .await;
 }

@@ -111,9 +111,10 @@ pub(super) fn code_of(response: &Response<Body>) -> Option<Code> {
     response.headers().get("grpc-status").map(|status| Code::from_bytes(status.as_bytes()))
 }
 
-/// Whether a client's call may have to be carried out by another member.
+/// Whether a client's call may have to be carried out by another member. Also where there is one partition: it may be split, and a
+/// part given away, before the call has its turn.
 fn is_carried_elsewhere(path: &str, peers: &Peers) -> bool {
-    is_forwarded(path) && (!peers.standing.leads_here() || (peers.has_owners() && is_keyed(path)))
+    is_forwarded(path) && (!peers.standing.leads_here() || (peers.spreads() && is_keyed(path)))
 }
 
 /// Whether a call that another member forwards may have to go on from here to the owner of its keys.

@@ -194,7 +194,7 @@ impl Forwarding<'_> {
             };
             let (response, answer): (_, fn(_) -> Forwarded) = match route {
                 Route::Here => {
-                    let service = place.and(forwarded_service(head.uri.path()));
+                    let service = forwarded_service(head.uri.path()).filter(|_| is_keyed(head.uri.path()));
                     let request = Request::from_parts(head.clone(), whole(&body));
                     match service {
                         None => return Ok(Forwarded::Here(request)),
