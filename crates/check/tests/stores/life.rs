@@ -33,6 +33,10 @@ impl Life {
         let name = |number: u64| format!("k{}", number % 9);
         let machine = &self.machine;
         match self.below(20) {
+            // Under an alarm nothing is put.
+            0..10 | 13..15 | 19 if machine.store.system.is_raised(Alarm::NoSpace) => {
+                machine.store.system.clear(Alarm::NoSpace).await.unwrap();
+            }
             0..10 => {
                 let lease = self.leases[self.below(self.leases.len() as u64) as usize];
                 machine.put(&name(self.below(9)), &step.to_string(), lease).await;
@@ -60,9 +64,6 @@ impl Life {
                 if machine.store.system.compacted().is_none_or(|compacted| compacted < revision) {
                     machine.compact(revision).await;
                 }
-            }
-            _ if machine.store.system.is_raised(Alarm::NoSpace) => {
-                machine.store.system.clear(Alarm::NoSpace).await.unwrap();
             }
             _ => machine.store.system.raise(Alarm::NoSpace).await.unwrap(),
         }
