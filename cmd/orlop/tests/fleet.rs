@@ -951,3 +951,25 @@ async fn with_certificates_only_servers_of_the_authority_are_let_in_and_believed
     }
     assert_eq!(get(&to_follower, "k").await.as_deref(), Some("1"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_that_comes_back_goes_on_with_the_certificate_that_was_right_last() {
+    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let authority = Authority::new(dir.path());
+    let start = |name: &str| {
+        Member::start_with(&cluster, name, &authority.flags(name, &authority).each_ref().map(String::as_str))
+    };
+    let mut first = start("a");
+    first.ready().await;
+    let second = start("b");
+    second.ready().await;
+    std::fs::write(dir.path().join("a"), "no certificate").unwrap();
+    first.program.signal(Signal::STOP);
+    while !second.leads().await {
+        pause().await;
+    }
+    first.program.signal(Signal::CONT);
+    first.program.log_line("this server comes back");
+    first.ready().await;
+    put(&first.connect_again().await, "k", "1").await.unwrap();
+}

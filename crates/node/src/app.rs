@@ -5,7 +5,7 @@ use base::{Clock, Random, Shutdown, Supervisor, SystemClock, SystemRandom, TaskK
 use engine::{Engine, Limits};
 use partition::{BatchLimits, Candidate, LeaderLease, OpenFailure, Presence, Settings, Store};
 use prometheus_client::registry::Registry;
-use server::tls::TlsError;
+use server::tls::{TlsConnector, TlsError};
 use server::{ClientLimits, Fleet, Metrics, PermissionsError, Server, Serves, Tracing, while_waiting};
 use thiserror::Error;
 use tracing::{debug, warn};
@@ -130,10 +130,10 @@ impl App {
         past: Past,
     ) -> Result<App, StartError> {
         let credentials = match past.credentials {
-            Some(credentials) => credentials.follow_again(&world.clock, supervisor),
+            Some(credentials) => credentials.follow_again(&world.clock, supervisor).await,
             None => Credentials::open(config, &world.clock, supervisor).await?,
         };
-        let Credentials { tls, peer_tls, permissions } = credentials.clone();
+        let Credentials { tls, peer_tls, connector, permissions } = credentials.clone();
         let listeners = sockets.listeners(tls.as_ref(), peer_tls.as_ref());
         warn_of_the_clear(config);
         let mut registry = Registry::default();
@@ -163,7 +163,7 @@ impl App {
         let (served, clock) = (store.clone(), world.clock.clone());
         let parts = server::Parts {
             config: server_config(config, engine.limits(), store.cluster_id, advertised.clone()),
-            fleet: fleet(config, peer_urls),
+            fleet: fleet(config, peer_urls, connector),
             store,
             engine: engine.clone(),
             clock: world.clock,
@@ -356,7 +356,7 @@ async fn open_store(
 }
 
 /// What a server needs to know that is one of several.
-fn fleet(config: &Config, peer_urls: Vec<String>) -> Option<Fleet> {
+fn fleet(config: &Config, peer_urls: Vec<String>, tls: Option<TlsConnector>) -> Option<Fleet> {
     let LeaderLease { length } = leader_lease(config)?;
     Some(Fleet {
         leader_lease: length,
@@ -364,7 +364,7 @@ fn fleet(config: &Config, peer_urls: Vec<String>) -> Option<Fleet> {
         spreads: config.spreads_partitions,
         split_above: config.split_above,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        tls: config.peer_tls.connector(),
+        tls,
     })
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::{Clock, Supervisor};
 use server::Permissions;
-use server::tls::TlsAcceptor;
+use server::tls::{TlsAcceptor, TlsConnector};
 
 use crate::app::StartError;
 use crate::config::{Config, EngineKind};
@@ -16,6 +16,8 @@ pub(crate) struct Credentials {
     pub(crate) tls: Option<TlsAcceptor>,
     /// For other servers.
     pub(crate) peer_tls: Option<TlsAcceptor>,
+    /// Towards them.
+    pub(crate) connector: Option<TlsConnector>,
     pub(crate) permissions: Option<Permissions>,
 }
 
@@ -31,21 +33,30 @@ impl Credentials {
             None => Ok(None),
         };
         let tls = acceptor(config.client_tls.settings()).await?;
-        let peer_tls = match config.engine {
-            EngineKind::Tikv => acceptor(config.peer_tls.settings(&config.client_tls)).await?,
-            EngineKind::Embedded | EngineKind::Memory => None,
+        let (peer_tls, connector) = match config.engine {
+            EngineKind::Tikv => {
+                (acceptor(config.peer_tls.settings(&config.client_tls)).await?, config.peer_tls.connector())
+            }
+            EngineKind::Embedded | EngineKind::Memory => (None, None),
         };
+        if let Some(connector) = &connector {
+            connector.prepare().await?;
+        }
         let permissions = match &config.client_permissions_file {
             Some(file) => Some(Permissions::open(file.clone(), clock.clone(), supervisor).await?),
             None => None,
         };
-        Ok(Credentials { tls, peer_tls, permissions })
+        Ok(Credentials { tls, peer_tls, connector, permissions })
     }
 
-    /// Has tasks of another `supervisor` follow the files, when the one before has ended.
-    pub(crate) fn follow_again(self, clock: &Arc<dyn Clock>, supervisor: &Supervisor) -> Credentials {
-        self.tls.iter().chain(&self.peer_tls).for_each(|tls| tls.follow_again(supervisor));
-        self.permissions.iter().for_each(|permissions| permissions.follow_again(clock.clone(), supervisor));
+    /// Takes what has changed since the supervisor before has ended, and has tasks of this one follow the files.
+    pub(crate) async fn follow_again(self, clock: &Arc<dyn Clock>, supervisor: &Supervisor) -> Credentials {
+        for tls in [&self.tls, &self.peer_tls].into_iter().flatten() {
+            tls.follow_again(supervisor).await;
+        }
+        if let Some(permissions) = &self.permissions {
+            permissions.follow_again(clock.clone(), supervisor).await;
+        }
         self
     }
 }

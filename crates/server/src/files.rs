@@ -9,19 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Supervisor, TaskKind};
+use parking_lot::Mutex;
 
 /// How often files are looked at.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What tells whether files have changed, without reading them: for each, which one it is, its size and its times;
-/// none for one that is not there. The default is that of no files: any have changed since.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// none for one that is not there.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stamps(Vec<Option<[i64; 7]>>);
 
 /// What is made of files, and is made anew when they change.
 pub(crate) trait Followed: Send + Sync + 'static {
     /// The files.
     fn files(&self) -> Vec<PathBuf>;
+
+    /// Their stamps when they were looked at last.
+    fn seen(&self) -> &Mutex<Stamps>;
 
     /// Reads the files and uses what they hold; or uses what it had, and says why. Waits for the disk.
     fn read_again(&self);
@@ -71,20 +75,14 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     }
 }
 
-/// Has a task look once a second whether the files have changed since they were `seen`, until the shutdown.
-pub(crate) fn follow(
-    followed: Arc<impl Followed>,
-    seen: Stamps,
-    clock: Arc<dyn Clock>,
-    supervisor: &Supervisor,
-) {
+/// Has a task look once a second whether the files have changed, until the shutdown.
+pub(crate) fn follow(followed: Arc<impl Followed>, clock: Arc<dyn Clock>, supervisor: &Supervisor) {
     let shutdown = supervisor.shutdown().clone();
     supervisor.spawn("files", TaskKind::Essential, async move {
-        let mut seen = seen;
         let following = async {
             loop {
                 clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
-                look(&followed, &mut seen).await;
+                look(&followed).await;
             }
         };
         let _: Result<(), _> = shutdown.or(following).await;
@@ -92,15 +90,16 @@ pub(crate) fn follow(
     });
 }
 
-/// Has the files read again if they have changed since they were `seen`.
-pub(crate) async fn look(followed: &Arc<impl Followed>, seen: &mut Stamps) {
-    let (looking, before) = (followed.clone(), seen.clone());
-    *seen = blocking(move || {
-        let now = stamps(&looking.files());
-        if now != before {
-            looking.read_again();
+/// Has the files read again if they have changed since they were looked at last.
+pub(crate) async fn look(followed: &Arc<impl Followed>) {
+    let followed = followed.clone();
+    blocking(move || {
+        let mut seen = followed.seen().lock();
+        let now = stamps(&followed.files());
+        if now != *seen {
+            followed.read_again();
+            *seen = now;
         }
-        now
     })
     .await;
 }
@@ -110,16 +109,18 @@ mod tests {
     use std::fs;
     use std::os::unix::net::UnixListener;
 
-    use parking_lot::Mutex;
-
     use super::*;
 
-    /// A file, and what became of each reading.
-    struct Read(PathBuf, Mutex<Vec<io::Result<Vec<u8>>>>);
+    /// A file, and what became of each reading, and its stamps.
+    struct Read(PathBuf, Mutex<Vec<io::Result<Vec<u8>>>>, Mutex<Stamps>);
 
     impl Followed for Read {
         fn files(&self) -> Vec<PathBuf> {
             vec![self.0.clone()]
+        }
+
+        fn seen(&self) -> &Mutex<Stamps> {
+            &self.2
         }
 
         fn read_again(&self) {
@@ -132,19 +133,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [file, other] = ["file", "other"].map(|name| dir.path().join(name));
         fs::write(&file, "old").unwrap();
-        let followed = Arc::new(Read(file.clone(), Mutex::default()));
-        let mut seen = stamps(&followed.files());
+        let followed =
+            Arc::new(Read(file.clone(), Mutex::default(), stamps(std::slice::from_ref(&file)).into()));
         // It is there, and cannot be opened.
         let _socket = UnixListener::bind(&other).unwrap();
         fs::rename(&other, &file).unwrap();
-        look(&followed, &mut seen).await;
+        look(&followed).await;
         assert!(followed.1.lock().iter().all(Result::is_err));
-        assert_eq!(seen, stamps(&[dir.path().join("absent")]));
-        look(&followed, &mut seen).await;
+        assert_eq!(*followed.2.lock(), stamps(&[dir.path().join("absent")]));
+        look(&followed).await;
         assert_eq!(followed.1.lock().len(), 1, "nobody is told again and again");
         fs::write(&other, "new").unwrap();
         fs::rename(&other, &file).unwrap();
-        look(&followed, &mut seen).await;
+        look(&followed).await;
         assert_eq!(followed.1.lock().last().unwrap().as_deref().unwrap(), b"new");
     }
 }

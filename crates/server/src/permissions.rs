@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::{Clock, Supervisor};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
 use tracing::{info, warn};
 
-use crate::files::{Followed, Stamps, blocking, follow, read, stamps};
+use crate::files::{Followed, Stamps, blocking, follow, look, read, stamps};
 use crate::tls::ClientName;
 pub(crate) use access::Access;
 use rules::Rules;
@@ -38,6 +38,7 @@ pub struct Permissions(Arc<Current>);
 
 struct Current {
     file: PathBuf,
+    seen: Mutex<Stamps>,
     rules: RwLock<Arc<Rules>>,
 }
 
@@ -51,14 +52,16 @@ impl Permissions {
     ) -> Result<Permissions, PermissionsError> {
         let reading = file.clone();
         let (seen, rules) = blocking(move || (stamps(std::slice::from_ref(&reading)), load(&reading))).await;
-        let current = Arc::new(Current { file, rules: RwLock::new(Arc::new(rules?)) });
-        follow(current.clone(), seen, clock, supervisor);
+        let current =
+            Arc::new(Current { file, seen: Mutex::new(seen), rules: RwLock::new(Arc::new(rules?)) });
+        follow(current.clone(), clock, supervisor);
         Ok(Permissions(current))
     }
 
-    /// Has a task of another `supervisor` follow the file, when the one before has ended. It is read within a second.
-    pub fn follow_again(&self, clock: Arc<dyn Clock>, supervisor: &Supervisor) {
-        follow(self.0.clone(), Stamps::default(), clock, supervisor);
+    /// Takes what has changed since the supervisor before has ended, and has a task of this one follow the file.
+    pub async fn follow_again(&self, clock: Arc<dyn Clock>, supervisor: &Supervisor) {
+        look(&self.0).await;
+        follow(self.0.clone(), clock, supervisor);
     }
 
     /// What a client may do by the rules of now; the one without a name is everybody.
@@ -70,6 +73,10 @@ impl Permissions {
 impl Followed for Current {
     fn files(&self) -> Vec<PathBuf> {
         vec![self.file.clone()]
+    }
+
+    fn seen(&self) -> &Mutex<Stamps> {
+        &self.seen
     }
 
     fn read_again(&self) {

@@ -140,11 +140,7 @@ impl PeerTlsConfig {
     /// How this server connects with others; none without files.
     pub fn connector(&self) -> Option<TlsConnector> {
         let (cert_file, key_file, trusted_ca_file) = self.files()?;
-        Some(TlsConnector {
-            cert_file: cert_file.clone(),
-            key_file: key_file.clone(),
-            trusted_ca_file: trusted_ca_file.clone(),
-        })
+        Some(TlsConnector::new(cert_file.clone(), key_file.clone(), trusted_ca_file.clone()))
     }
 
     /// Says what does not fit together, or not with the URLs. A port that anybody can connect to would be worth no more

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Supervisor};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -17,7 +17,7 @@ use super::files::TlsError;
 use super::name::ClientName;
 use super::pending::Pending;
 use super::settings::TlsSettings;
-use crate::files::{Followed, Stamps, blocking, follow, stamps};
+use crate::files::{Followed, Stamps, blocking, follow, look, stamps};
 
 /// How long a handshake may take; etcd has the same.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -34,6 +34,7 @@ pub struct TlsAcceptor {
 /// What the files held when they could be used last.
 struct Current {
     settings: TlsSettings,
+    seen: Mutex<Stamps>,
     config: RwLock<Arc<ServerConfig>>,
 }
 
@@ -78,25 +79,28 @@ impl TlsAcceptor {
         clock: Arc<dyn Clock>,
         supervisor: &Supervisor,
     ) -> Result<TlsAcceptor, TlsError> {
-        let (acceptor, seen) = TlsAcceptor::read(settings, clock.clone()).await?;
-        follow(acceptor.current.clone(), seen, clock, supervisor);
+        let acceptor = TlsAcceptor::read(settings, clock.clone()).await?;
+        follow(acceptor.current.clone(), clock, supervisor);
         Ok(acceptor)
     }
 
-    /// Has a task of another `supervisor` follow the files, when the one before has ended. They are read within a second.
-    pub fn follow_again(&self, supervisor: &Supervisor) {
-        follow(self.current.clone(), Stamps::default(), self.clock.clone(), supervisor);
+    /// Takes what has changed since the supervisor before has ended, and has a task of this one follow the files.
+    pub async fn follow_again(&self, supervisor: &Supervisor) {
+        look(&self.current).await;
+        follow(self.current.clone(), self.clock.clone(), supervisor);
     }
 
-    async fn read(settings: TlsSettings, clock: Arc<dyn Clock>) -> Result<(TlsAcceptor, Stamps), TlsError> {
-        let (seen, current) = blocking(move || {
-            let seen = stamps(&files_of(&settings));
-            let current = server_config(&settings)
-                .map(|config| Current { settings, config: RwLock::new(Arc::new(config)) });
-            (seen, current)
+    async fn read(settings: TlsSettings, clock: Arc<dyn Clock>) -> Result<TlsAcceptor, TlsError> {
+        let current = blocking(move || {
+            let seen = Mutex::new(stamps(&files_of(&settings)));
+            server_config(&settings).map(|config| Current {
+                settings,
+                seen,
+                config: RwLock::new(Arc::new(config)),
+            })
         })
         .await;
-        Ok((TlsAcceptor { current: Arc::new(current?), pending: Pending::default(), clock }, seen))
+        Ok(TlsAcceptor { current: Arc::new(current?), pending: Pending::default(), clock })
     }
 
     /// Does the handshake with a client.
@@ -125,6 +129,10 @@ impl TlsAcceptor {
 impl Followed for Current {
     fn files(&self) -> Vec<PathBuf> {
         files_of(&self.settings)
+    }
+
+    fn seen(&self) -> &Mutex<Stamps> {
+        &self.seen
     }
 
     fn read_again(&self) {

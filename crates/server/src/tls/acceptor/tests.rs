@@ -100,7 +100,7 @@ impl Client {
 }
 
 async fn acceptor(settings: TlsSettings) -> TlsAcceptor {
-    TlsAcceptor::read(settings, Arc::new(ManualClock::default())).await.unwrap().0
+    TlsAcceptor::read(settings, Arc::new(ManualClock::default())).await.unwrap()
 }
 
 /// What the server says of a client, after a byte has gone each way.
@@ -310,8 +310,7 @@ async fn files_that_change_are_read_again_and_bad_ones_change_nothing() {
     let crl_file = files.path("crl.pem");
     fs::write(&crl_file, files.authority.revocation_list(&[]).pem().unwrap()).unwrap();
     let settings = TlsSettings { crl_file: Some(crl_file.clone()), ..files.mutual() };
-    let (acceptor, mut seen) =
-        TlsAcceptor::read(settings.clone(), Arc::new(ManualClock::default())).await.unwrap();
+    let acceptor = TlsAcceptor::read(settings.clone(), Arc::new(ManualClock::default())).await.unwrap();
     let client = || Client::of(&files.authority).showing(first.clone());
     let good = |met: Result<Option<String>, String>| assert_eq!(met, Ok(Some("first".to_owned())));
     good(meet(&acceptor, &client()).await);
@@ -324,7 +323,7 @@ async fn files_that_change_are_read_again_and_bad_ones_change_nothing() {
             Some(pem) => fs::write(&settings.cert_file, pem).unwrap(),
             None => fs::remove_file(&settings.cert_file).unwrap(),
         }
-        look(&acceptor.current, &mut seen).await;
+        look(&acceptor.current).await;
         good(meet(&acceptor, &client()).await);
     }
 
@@ -332,7 +331,7 @@ async fn files_that_change_are_read_again_and_bad_ones_change_nothing() {
     files.put_server(&second.server());
     fs::write(settings.trusted_ca_file.as_ref().unwrap(), second.pem()).unwrap();
     // Its list cannot be of the other authority, but that one is trusted no longer.
-    look(&acceptor.current, &mut seen).await;
+    look(&acceptor.current).await;
     refused(meet(&acceptor, &client()).await, "");
     let other = || Client::of(&second).showing(second.client("other"));
     assert_eq!(meet(&acceptor, &other()).await, Ok(Some("other".to_owned())));
@@ -342,10 +341,10 @@ async fn files_that_change_are_read_again_and_bad_ones_change_nothing() {
     let client = || Client::of(&second).showing(taken_back.clone());
     assert!(meet(&acceptor, &client()).await.is_ok());
     fs::write(&crl_file, "-----BEGIN X509 CRL-----\n").unwrap();
-    look(&acceptor.current, &mut seen).await;
+    look(&acceptor.current).await;
     assert!(meet(&acceptor, &client()).await.is_ok(), "half a list changes nothing");
     fs::write(&crl_file, second.revocation_list(&[&taken_back]).pem().unwrap()).unwrap();
-    look(&acceptor.current, &mut seen).await;
+    look(&acceptor.current).await;
     refused(meet(&acceptor, &client()).await, "Revoked");
     assert_eq!(meet(&acceptor, &other()).await, Ok(Some("other".to_owned())));
 }
@@ -367,12 +366,11 @@ async fn a_link_that_is_changed_is_a_change_as_kubernetes_does_it() {
         key_file: link.join("key.pem"),
         ..files.open_to_all()
     };
-    let (acceptor, mut seen) =
-        TlsAcceptor::read(settings.clone(), Arc::new(ManualClock::default())).await.unwrap();
+    let acceptor = TlsAcceptor::read(settings.clone(), Arc::new(ManualClock::default())).await.unwrap();
     let before = seen_by_a_client(&acceptor, &files).await;
     fs::remove_file(&link).unwrap();
     std::os::unix::fs::symlink(&two, &link).unwrap();
-    look(&acceptor.current, &mut seen).await;
+    look(&acceptor.current).await;
     assert_ne!(seen_by_a_client(&acceptor, &files).await, before);
 }
 
@@ -406,7 +404,7 @@ async fn a_client_that_says_nothing_is_given_up() {
     let files = Files::new();
     let clock = ManualClock::default();
     let settings = files.open_to_all();
-    let (acceptor, _) = TlsAcceptor::read(settings.clone(), Arc::new(clock.clone())).await.unwrap();
+    let acceptor = TlsAcceptor::read(settings.clone(), Arc::new(clock.clone())).await.unwrap();
     let (_near, far) = duplex(1);
     let (accepted, ()) =
         tokio::join!(acceptor.accept(far, CLIENT), async { clock.advance(HANDSHAKE_TIME_MAX) });
@@ -455,4 +453,14 @@ async fn files_that_cannot_be_used_are_named_with_the_reason() {
     let settings = with(crl, "large");
     let error = TlsAcceptor::read(settings.clone(), Arc::new(ManualClock::default())).await.err().unwrap();
     assert!(error.to_string().ends_with("larger than 16777216 bytes"), "{error}");
+}
+
+#[tokio::test]
+async fn what_has_changed_while_nobody_followed_the_files_is_used_at_once() {
+    let files = Files::new();
+    let acceptor = TlsAcceptor::read(files.open_to_all(), Arc::new(ManualClock::default())).await.unwrap();
+    let before = seen_by_a_client(&acceptor, &files).await;
+    files.put_server(&files.authority.server());
+    acceptor.follow_again(&Supervisor::new(Shutdown::new())).await;
+    assert_ne!(seen_by_a_client(&acceptor, &files).await, before);
 }
