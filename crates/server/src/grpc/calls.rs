@@ -19,7 +19,7 @@ use crate::peer::forward::{
 };
 use crate::peer::packed::ForMembers;
 use crate::peer::{Peers, caller};
-use crate::trace::{self, Traces};
+use crate::trace::Traces;
 
 /// See the module.
 pub(super) struct Calls {
@@ -49,7 +49,7 @@ impl Calls {
     }
 
     async fn forward(&self, peers: &Peers, service: &str, request: Request<Body>) -> Response<Body> {
-        match self.forwarding(peers).forward(request).instrument(trace::forward()).await {
+        match self.forwarding(peers).forward(request).await {
             Forwarded::Answered(response) | Forwarded::CarriedOut(response) => response,
             Forwarded::Here(request) => answered(self.services.call(service, request).await),
         }

@@ -26,7 +26,7 @@ use partition::UserKeys;
 use proto::codec::PREFIX_BYTES;
 use tonic::Status;
 use tonic::body::Body;
-use tracing::{debug, warn};
+use tracing::{Instrument, debug, warn};
 
 use super::{Connection, Peers, Route, answers, caller, packed};
 use crate::clients::{Caller, Turns};
@@ -142,7 +142,7 @@ impl Forwarding<'_> {
     pub(crate) async fn forward(&self, request: Request<Body>) -> Forwarded {
         let done = match request.uri().path() == KEEP_ALIVE {
             // In a box, as all that is rare here: else each write would take room for it.
-            true => Box::pin(self.pass_through(request)).await,
+            true => Box::pin(self.pass_through(request).instrument(trace::forward())).await,
             false => self.send_buffered(request).await,
         };
         let metrics = &self.peers.metrics;
@@ -243,7 +243,8 @@ impl Forwarding<'_> {
             return Err(EtcdError::Unhealthy.into());
         };
         let together = brings_little && goes_together(head, body);
-        let sending = pin!(self.exchange(head, body, (connection, room), together));
+        let sending =
+            pin!(self.exchange(head, body, (connection, room), together).instrument(trace::forward()));
         let sent = match may_take_long {
             // An end that is not there shows in the connection.
             true => sending.await,

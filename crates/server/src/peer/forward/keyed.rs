@@ -23,6 +23,10 @@ pub(super) struct Keyed {
 impl Forwarding<'_> {
     /// Reads a call. What it decodes to is not kept while it waits: that may take a hundred times its bytes.
     pub(super) fn keyed(&self, path: &str, body: &Bytes) -> Keyed {
+        if self.peers.standing.leads_here() && !self.peers.has_owners() {
+            // It goes nowhere. That is known without reading it, and whoever carries it out sees to the rest.
+            return Keyed { place: None, brings_little: true };
+        }
         let Some(txn) = txn_of(path, body, self.max_txn_ops) else { return Keyed::default() };
         let place = self.peers.has_owners().then(|| self.keys.place_of(&txn)).flatten();
         Keyed { place, brings_little: brings_little(&txn) }
