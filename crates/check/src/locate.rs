@@ -88,7 +88,7 @@ impl Checking<'_> {
     /// Whether each object from the compacted revision on is that of a change in the log.
     async fn log_of_objects(&mut self, log: &UserLogs) -> Result<(), ReadError> {
         let space = self.space.clone();
-        let mut pages = Pages::of(space.object_span(&KeyRange::all()), Phase::Locating);
+        let mut pages = Pages::of_objects(space.object_span(&KeyRange::all()), Phase::Locating);
         let mut last = None::<Version>;
         while let Some((record, value)) = pages.next(self).await? {
             let Ok((key, revision)) = space.decode_object_key(&record) else { continue };

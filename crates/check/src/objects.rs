@@ -83,7 +83,7 @@ impl Checking<'_> {
         let mut index =
             Index { pages: Pages::of(of_index, Phase::Objects), next: None, attached: Vec::new() };
         self.advance(&mut index).await?;
-        let mut pages = Pages::of(of_objects, Phase::Objects);
+        let mut pages = Pages::of_objects(of_objects, Phase::Objects);
         let (mut sum, mut last, mut next) = (Sum::default(), None::<Version>, None);
         while let Some((record, value)) = pages.next(self).await? {
             self.report.objects += 1;

@@ -11,6 +11,8 @@ use crate::finding::{Finding, Phase, Problem};
 
 /// One page has at most so many records.
 const RECORDS_PER_PAGE_MAX: usize = 1024;
+/// Of objects fewer: TiKV is asked by the number alone, and does not tell before that the next ones are large.
+const OBJECTS_PER_PAGE_MAX: usize = 256;
 /// And no further one when they have so many bytes: values of 1.5 MiB are usual at most.
 pub(crate) const BYTES_PER_PAGE: usize = 4 << 20;
 
@@ -19,6 +21,7 @@ pub(crate) struct Pages {
     rest: Option<KeySpan>,
     ready: VecDeque<(Bytes, Option<Bytes>)>,
     phase: Phase,
+    records_max: usize,
 }
 
 impl Pages {
@@ -27,7 +30,13 @@ impl Pages {
             rest: Some(KeySpan { start: span.start, end: Some(span.end) }),
             ready: VecDeque::new(),
             phase,
+            records_max: RECORDS_PER_PAGE_MAX,
         }
+    }
+
+    /// Of object records.
+    pub(crate) fn of_objects(span: Span, phase: Phase) -> Pages {
+        Pages { records_max: OBJECTS_PER_PAGE_MAX, ..Pages::of(span, phase) }
     }
 
     /// The next record; no value where the engine cannot read it, which was told.
@@ -58,7 +67,7 @@ impl Pages {
         let mut scan = Scan {
             span,
             direction: Direction::Forward,
-            records_max: RECORDS_PER_PAGE_MAX,
+            records_max: self.records_max,
             bytes_max: checking.bytes_per_page,
             values: true,
         };

@@ -110,8 +110,13 @@ async fn make_in_time(config: &Config, pd: &Pd) -> Result<Made, String> {
 
 async fn make(config: &Config, pd: &Pd) -> Result<Made, String> {
     let at = config.clock.now();
+    Ok(Made { client: with_request_time(pd, REQUEST_TIME_MAX).await?, at })
+}
+
+/// A new client, each of whose requests may take so long.
+pub(crate) async fn with_request_time(pd: &Pd, time: Duration) -> Result<TransactionClient, String> {
     let settings = tikv_client::Config::default()
-        .with_timeout(REQUEST_TIME_MAX)
+        .with_timeout(time)
         .with_grpc_max_decoding_message_size(MESSAGE_BYTES_MAX);
-    Ok(Made { client: pd.new_client(settings).await.map_err(|error| error.to_string())?, at })
+    pd.new_client(settings).await.map_err(|error| error.to_string())
 }

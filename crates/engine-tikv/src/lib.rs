@@ -31,6 +31,7 @@ mod read;
 mod readers;
 mod regions;
 mod retry;
+mod scan;
 mod shared;
 mod snapshot;
 #[cfg(all(test, feature = "cluster-tests"))]

@@ -15,6 +15,11 @@ pub(crate) const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
 pub(crate) const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a read tries.
 pub(crate) const READ_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a scan may take once more, when that was not enough although its store answers. TiKV passes over deleted records one by
+/// one until it has compacted them away, and a region has up to 2,560,000 (coprocessor.region-split-keys).
+pub(crate) const SLOW_SCAN_TIME_MAX: Duration = Duration::from_secs(60);
+/// So many of these are under way, each over connections of its own.
+pub(crate) const SLOW_SCANS_MAX: usize = 4;
 /// How many regions are cleared of locks at the same time.
 pub(crate) const CLEAR_WIDTH_MAX: usize = 8;
 /// How long clearing the locks of a region tries: there may be many, of many transactions.

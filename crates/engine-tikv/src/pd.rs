@@ -20,7 +20,8 @@ use tonic::codec::ProstCodec;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
-use self::codec::{decode_key, encode_before, encode_key};
+pub(crate) use self::codec::encode_key;
+use self::codec::{decode_key, encode_before};
 use self::messages::{
     GetMembersRequest, GetMembersResponse, GetRegionRequest, GetRegionResponse, Region, RequestHeader,
     ResponseHeader, ScanRegionsRequest, ScanRegionsResponse, UpdateGcSafePointRequest,

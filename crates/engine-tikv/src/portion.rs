@@ -1,4 +1,8 @@
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::limits::{PORTION_BYTES, PORTION_RECORDS_MAX, PORTION_RECORDS_MIN};
 
@@ -6,17 +10,27 @@ use crate::limits::{PORTION_BYTES, PORTION_RECORDS_MAX, PORTION_RECORDS_MIN};
 const RECORD_BYTES_GUESS: usize = 512 << 10;
 /// Keys without values are at most this large in what is stored here.
 const KEY_BYTES_GUESS: usize = 256;
+/// Of records from this size on, the most that are ever asked for would be 16 times what a request should bring back.
+const LARGE_BYTES: usize = 16 * PORTION_BYTES / PORTION_RECORDS_MAX;
+/// So many scans are remembered that are among large records.
+const SCANS_KEPT_MAX: usize = 64;
+
+/// The end of its span that a scan moves towards. It stays from one page to the next, and so tells scans apart.
+pub(crate) type FarEnd = Option<Bytes>;
 
 /// How many records to ask TiKV for at once: it takes a count and no limit in bytes. The size of what came back last
 /// tells what to expect.
 #[derive(Debug)]
 pub(crate) struct Portion {
     record_bytes: AtomicUsize,
+    /// The same for single scans, the latest last. Between two of their pages others read small records, and would have each page
+    /// ask for all large ones that are left.
+    of_scans: Mutex<VecDeque<(FarEnd, usize)>>,
 }
 
 impl Default for Portion {
     fn default() -> Portion {
-        Portion { record_bytes: AtomicUsize::new(RECORD_BYTES_GUESS) }
+        Portion { record_bytes: AtomicUsize::new(RECORD_BYTES_GUESS), of_scans: Mutex::default() }
     }
 }
 
@@ -24,7 +38,13 @@ impl Portion {
     /// Records to ask for.
     pub(crate) fn records(&self, values: bool) -> usize {
         let each = if values { self.record_bytes.load(Ordering::Relaxed) } else { KEY_BYTES_GUESS };
-        (PORTION_BYTES / each.max(1)).clamp(PORTION_RECORDS_MIN, PORTION_RECORDS_MAX)
+        records_of(each)
+    }
+
+    /// As [`Portion::records`], for a scan.
+    pub(crate) fn records_towards(&self, end: &FarEnd, values: bool) -> usize {
+        let own = self.of_scans.lock().iter().find(|(of, _)| values && of == end).map(|(_, each)| *each);
+        self.records(values).min(own.map_or(usize::MAX, records_of))
     }
 
     /// So many records were too many.
@@ -38,9 +58,31 @@ impl Portion {
             return;
         }
         let (seen, expected) = (bytes / records, self.record_bytes.load(Ordering::Relaxed));
-        let next = if seen > expected { seen } else { (expected + seen) / 2 };
-        self.record_bytes.store(next.max(1), Ordering::Relaxed);
+        self.record_bytes.store(expected_next(expected, seen), Ordering::Relaxed);
     }
+
+    /// As [`Portion::seen`], of a scan.
+    pub(crate) fn seen_towards(&self, end: &FarEnd, records: usize, bytes: usize) {
+        let Some(seen) = bytes.checked_div(records) else { return };
+        self.seen(records, bytes);
+        let mut scans = self.of_scans.lock();
+        let known = scans.iter().position(|(of, _)| of == end).and_then(|place| scans.remove(place));
+        let next = expected_next(known.map_or(0, |(_, each)| each), seen);
+        if next >= LARGE_BYTES {
+            if scans.len() == SCANS_KEPT_MAX {
+                scans.pop_front();
+            }
+            scans.push_back((end.clone(), next));
+        }
+    }
+}
+
+fn records_of(record_bytes: usize) -> usize {
+    (PORTION_BYTES / record_bytes.max(1)).clamp(PORTION_RECORDS_MIN, PORTION_RECORDS_MAX)
+}
+
+fn expected_next(expected: usize, seen: usize) -> usize {
+    seen.max(expected.midpoint(seen))
 }
 
 #[cfg(test)]
@@ -62,5 +104,31 @@ mod tests {
         portion.seen(1, 64 << 20);
         assert_eq!(portion.records(true), PORTION_RECORDS_MIN);
         assert_eq!(portion.records(false), PORTION_RECORDS_MAX, "keys alone are small");
+    }
+
+    #[test]
+    fn a_scan_among_large_records_asks_for_few_whatever_others_read_until_it_is_past_them() {
+        let (portion, end) = (Portion::default(), Some("z".into()));
+        portion.seen_towards(&end, 10, 10 * (256 << 10));
+        for _ in 0..100 {
+            portion.seen_towards(&None, 100, 100 * 100);
+        }
+        assert_eq!(portion.records_towards(&end, true), 8);
+        assert_eq!(portion.records_towards(&end, false), PORTION_RECORDS_MAX);
+        assert_eq!(portion.records_towards(&None, true), PORTION_RECORDS_MAX);
+        for _ in 0..4 {
+            portion.seen_towards(&end, 8, 8 * 100);
+        }
+        assert_eq!(portion.records_towards(&end, true), PORTION_RECORDS_MAX);
+    }
+
+    #[test]
+    fn only_the_latest_scans_are_remembered() {
+        let portion = Portion::default();
+        for number in 0..1000 {
+            portion.seen_towards(&Some(number.to_string().into()), 1, 1 << 20);
+        }
+        let scans = portion.of_scans.lock();
+        assert_eq!((scans.len(), scans.back()), (SCANS_KEPT_MAX, Some(&(Some("999".into()), 1 << 20))));
     }
 }

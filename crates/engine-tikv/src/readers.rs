@@ -10,9 +10,10 @@ use std::sync::Arc;
 use engine::ReadError;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tracing::Instrument;
 
-use crate::limits::GIVEN_UP_READS_MAX;
+use crate::limits::{GIVEN_UP_READS_MAX, READ_TIME_MAX};
 
 /// See the module.
 pub(crate) struct Readers {
@@ -39,7 +40,8 @@ impl Readers {
                 done = &mut read => drop(caller.send(done)),
                 () = caller.closed() => {
                     if let Ok(_permit) = given_up.try_acquire() {
-                        drop(read.await);
+                        // Not for all the time that a slow scan is given.
+                        drop(timeout(2 * READ_TIME_MAX, read).await);
                     }
                 }
             }

@@ -3,11 +3,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tikv_client::{Error, Timestamp, TimestampExt};
+use tokio::sync::Semaphore;
 
 use crate::client::Client;
 use crate::config::Config;
 use crate::error::{is_not_connected, text};
-use crate::limits::{READ_TIME_MAX, RENEW_AGAIN_AFTER};
+use crate::limits::{READ_TIME_MAX, RENEW_AGAIN_AFTER, SLOW_SCANS_MAX};
 use crate::pd::Pd;
 use crate::portion::Portion;
 use crate::readers::Readers;
@@ -24,6 +25,8 @@ pub(crate) struct Shared {
     pub(crate) regions: Regions,
     pub(crate) portion: Portion,
     pub(crate) unreached: Unreached,
+    /// A permit for each scan that is given more time.
+    pub(crate) slow_scans: Semaphore,
     /// Bytes of keys and values that this process has committed.
     pub(crate) written_bytes: AtomicU64,
     /// Versions below this timestamp may be missing although their lifetime is not over; 0 where none are.
@@ -43,6 +46,7 @@ impl Shared {
             regions: Regions::default(),
             portion: Portion::default(),
             unreached: Unreached::default(),
+            slow_scans: Semaphore::new(SLOW_SCANS_MAX),
             written_bytes: AtomicU64::new(0),
             held_from: AtomicU64::new(0),
             held_at: AtomicU64::new(0),

@@ -7,7 +7,7 @@ const GROUP: usize = 8;
 const MARKER: u8 = 0xff;
 
 /// `key` as TiKV writes it.
-pub(super) fn encode_key(key: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_key(key: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::with_capacity((key.len() / GROUP + 1) * (GROUP + 1));
     let mut groups = key.chunks_exact(GROUP);
     for group in groups.by_ref() {

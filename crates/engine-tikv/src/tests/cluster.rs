@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::prefixed::Prefixed;
+use crate::pd::encode_key;
 use crate::{Collecting, Config, ConnectError, TikvEngine};
 
 /// Tries to connect, each of which fails only if it meets a fault.
@@ -122,14 +123,7 @@ impl Cluster {
     /// Sends a request to the side door and returns the answer.
     pub(super) async fn admin(&self, request: &str) -> String {
         let admin = &self.server.as_ref().expect("a cluster with faults").admin;
-        let mut stream = TcpStream::connect(admin).await.expect("the side door is open");
-        let head = format!("GET {request} HTTP/1.0\r\nHost: {admin}\r\n\r\n");
-        stream.write_all(head.as_bytes()).await.expect("a request");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("an answer");
-        let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP response");
-        assert!(head.starts_with("HTTP/1.0 200"), "{request}: {head} {body}");
-        body.to_owned()
+        http(admin, &format!("GET {request}"), "").await
     }
 
     /// The next `count` calls of `method` that concern the region of `key` meet `kind`.
@@ -140,7 +134,15 @@ impl Cluster {
 
     /// From now on a region begins at `key`.
     pub(super) async fn split(&self, key: &Bytes) {
-        self.admin(&format!("/split?key={}", text(key))).await;
+        if self.server.is_some() {
+            return drop(self.admin(&format!("/split?key={}", text(key))).await);
+        }
+        let hex: String = encode_key(key).iter().map(|byte| format!("{byte:02x}")).collect();
+        let (engine, split) = (self.connect().await, serde_json::json!({ "split_keys": [hex] }).to_string());
+        while engine.shared().pd.region_of(key).await.expect("a region").start != key {
+            // PD answers when it is done, or has waited for that in vain.
+            http(&self.pd, "POST /pd/api/v1/regions/split", &split).await;
+        }
     }
 
     /// How often `method` was called since the faults were cleared last.
@@ -156,6 +158,19 @@ impl Cluster {
     async fn counts(&self) -> HashMap<String, u64> {
         serde_json::from_str(&self.admin("/counts").await).expect("JSON")
     }
+}
+
+/// The body of the answer, which has to be a good one.
+async fn http(address: &str, request: &str, body: &str) -> String {
+    let mut stream = TcpStream::connect(address).await.expect("somebody listens");
+    let said =
+        format!("{request} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(said.as_bytes()).await.expect("a request");
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.expect("an answer");
+    let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP response");
+    assert!(head.starts_with("HTTP/1.0 200"), "{request}: {head} {body}");
+    body.to_owned()
 }
 
 fn not_run(needs: &str) -> Option<Cluster> {

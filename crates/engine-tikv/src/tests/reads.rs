@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of};
 use crate::Config;
+use crate::limits::REQUEST_TIME_MAX;
 
 const RECORDS: usize = 3_000;
 
@@ -43,7 +44,7 @@ async fn scanned(engine: &dyn Engine, mut scan: Scan) -> Vec<Bytes> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_over_many_regions_gives_each_record_once_and_in_order() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::start();
     let engine = filled(&cluster).await;
     for number in (0..RECORDS).step_by(100) {
         cluster.split(&key(&cluster, number)).await;
@@ -105,7 +106,7 @@ async fn behind_empty_regions_several_are_asked_at_once_and_never_more_than_four
 
 #[tokio::test(flavor = "multi_thread")]
 async fn split_points_are_the_borders_of_regions() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::start();
     let engine = cluster.connect().await;
     let borders: Vec<Bytes> = (1..10).map(|number| key(&cluster, number)).collect();
     for border in &borders {
@@ -140,6 +141,41 @@ async fn values_that_do_not_fit_into_one_message_come_in_several() {
         values: true,
     };
     assert_eq!(scanned(&engine, scan).await, keys);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_that_always_takes_longer_than_a_request_may_gets_to_its_end() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let engine = cluster.connect().await;
+    engine.commit(batch_of(&key(&cluster, 0), &[])).await.unwrap();
+    let delay = REQUEST_TIME_MAX.as_millis() + 500;
+    cluster.admin(&format!("/inject?method=KvScan&kind=delay&ms={delay}&count=1000")).await;
+    let direction = Direction::Forward;
+    let scan = Scan { span: span(&cluster), direction, records_max: 9, bytes_max: 1 << 20, values: true };
+    assert_eq!(scanned(&engine, scan).await, [key(&cluster, 0)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_that_goes_on_among_large_records_asks_for_few_although_small_ones_were_read_since() {
+    let Some(cluster) = Cluster::with_faults() else { return };
+    let config = Config { clock: Arc::new(PacedClock::Slow), ..cluster.config() };
+    let (engine, small) = (cluster.connect_with(config).await, [cluster.key("small")]);
+    engine.commit(batch_of(&small[0], &[])).await.unwrap();
+    for number in 0..10 {
+        let mut batch = Batch::new();
+        batch.put(key(&cluster, number), vec![7; 512 << 10]);
+        engine.commit(batch).await.unwrap();
+    }
+    let snapshot = engine.snapshot().await.unwrap();
+    let direction = Direction::Forward;
+    let first = Scan { span: span(&cluster), direction, records_max: 1000, bytes_max: 1, values: true };
+    let span = snapshot.scan(&first).await.unwrap().next.unwrap();
+    for _ in 0..20 {
+        snapshot.get_many(&small).await.unwrap();
+    }
+    cluster.admin("/clear").await;
+    assert_eq!(snapshot.scan(&Scan { span, bytes_max: usize::MAX, ..first }).await.unwrap().records.len(), 9);
+    assert_eq!(cluster.calls("KvScan").await, 3, "four at a time");
 }
 
 /// As that of a stream whose client takes nothing. Each of these asks PD first, with a lock of `tikv-client`.
