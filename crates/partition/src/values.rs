@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
-use engine::{Engine, Snapshot};
+use engine::{Engine, ReadError, Snapshot};
+use futures_util::future::try_join_all;
 use layout::KeySpace;
 use layout::object::{Object, encode_key_only};
 use model::{KeyMeta, Revision};
@@ -12,11 +13,13 @@ use model::{KeyMeta, Revision};
 use crate::error::ReadFailure;
 use cache::ValueCache;
 
-/// One read asks the engine for at most this much at a time, so that a large list holds one piece of itself twice
-/// at most. Values themselves are at most a request's size.
+/// One request to the engine asks for at most this much, so that a large list holds only a few pieces of itself twice.
+/// Values themselves are at most a request's size.
 const FETCH_BYTES_MAX: usize = 4 << 20;
 /// And for at most this many records.
 const FETCH_RECORDS_MAX: usize = 1024;
+/// So many requests of one read are under way: a server that catches up has to read faster than all others write.
+const FETCHES_AT_ONCE_MAX: usize = 4;
 /// More values than this at a time are a list's. They are kept only where they take the place of no others: a list that is
 /// larger than the cache would empty it, and find nothing there the next time.
 const KEPT_AT_ONCE_MAX: usize = 16;
@@ -29,6 +32,9 @@ pub(crate) struct Found {
     pub(crate) meta: KeyMeta,
     pub(crate) key_value: Option<Bytes>,
 }
+
+/// A version whose value has to be read, and its place among all that were found.
+type Missing<'a> = (usize, &'a Found);
 
 impl Found {
     /// A version of `key` whose value is not wanted.
@@ -82,21 +88,12 @@ impl Values {
     /// on: whether one that is missing can have been compacted goes by that.
     pub(crate) async fn load(&self, found: Vec<Found>, at: Revision) -> Result<Vec<Bytes>, ReadFailure> {
         let mut loaded = Vec::with_capacity(found.len());
-        let mut missing: Vec<(usize, &Found)> = Vec::new();
-        let mut missing_bytes = 0;
-        for version in &found {
-            let Some(key_value) = self.at_hand(version) else {
-                missing_bytes += version.meta.value_len as usize;
-                missing.push((loaded.len(), version));
-                loaded.push(Bytes::new());
-                if missing_bytes >= FETCH_BYTES_MAX || missing.len() >= FETCH_RECORDS_MAX {
-                    Box::pin(self.fetch(&missing, &mut loaded, at)).await?;
-                    missing.clear();
-                    missing_bytes = 0;
-                }
-                continue;
-            };
-            loaded.push(key_value);
+        let mut missing = Vec::new();
+        for (place, version) in found.iter().enumerate() {
+            loaded.push(self.at_hand(version).unwrap_or_else(|| {
+                missing.push((place, version));
+                Bytes::new()
+            }));
         }
         if !missing.is_empty() {
             Box::pin(self.fetch(&missing, &mut loaded, at)).await?;
@@ -106,13 +103,33 @@ impl Values {
 
     async fn fetch(
         &self,
-        missing: &[(usize, &Found)],
+        missing: &[Missing<'_>],
         loaded: &mut [Bytes],
         at: Revision,
     ) -> Result<(), ReadFailure> {
+        for together in portions(missing).chunks(FETCHES_AT_ONCE_MAX) {
+            let records = try_join_all(together.iter().map(|portion| self.records_of(portion))).await?;
+            for (portion, records) in together.iter().zip(records) {
+                self.take(portion, records, loaded, at).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn records_of(&self, missing: &[Missing<'_>]) -> Result<Vec<Option<Bytes>>, ReadError> {
         let keys: Vec<Bytes> = missing.iter().map(|(_, found)| found.object_key.clone()).collect();
         // Without a snapshot: an object never changes, and once it is gone it does not come back.
-        let records = self.engine.get_many(&keys).await?;
+        self.engine.get_many(&keys).await
+    }
+
+    /// Puts what the engine has answered into its places.
+    async fn take(
+        &self,
+        missing: &[Missing<'_>],
+        records: Vec<Option<Bytes>>,
+        loaded: &mut [Bytes],
+        at: Revision,
+    ) -> Result<(), ReadFailure> {
         let keeps =
             missing.len() <= KEPT_AT_ONCE_MAX || self.cache.as_ref().is_some_and(|cache| cache.has_room());
         for (&(place, found), record) in missing.iter().zip(records) {
@@ -166,5 +183,57 @@ impl Values {
             Some(record) => Ok(Some(self.space.decode_compacted(&record)?)),
             None => Ok(None),
         }
+    }
+}
+
+/// What each request to the engine asks for.
+fn portions<'a, 'f>(missing: &'a [Missing<'f>]) -> Vec<&'a [Missing<'f>]> {
+    let (mut records, mut bytes) = (0, 0);
+    let is_last = |(_, found): &Missing<'_>| {
+        (records, bytes) = (records + 1, bytes + found.meta.value_len as usize);
+        let is_full = records >= FETCH_RECORDS_MAX || bytes >= FETCH_BYTES_MAX;
+        if is_full {
+            (records, bytes) = (0, 0);
+        }
+        is_full
+    };
+    missing.split_inclusive(is_last).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use engine::MemoryEngine;
+    use engine::fault::{Delay, FaultEngine, ReadFault};
+    use futures_util::FutureExt;
+    use model::LeaseId;
+
+    use super::*;
+
+    /// How many requests are under way for so many values of this length, while the engine answers none.
+    fn asked_for(count: usize, value_len: u32) -> usize {
+        let asked = Arc::new(AtomicUsize::new(0));
+        let counted = asked.clone();
+        let for_ever: Delay = Arc::new(move |_| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            Box::pin(std::future::pending())
+        });
+        let engine = FaultEngine::with_delay(Arc::new(MemoryEngine::new()), for_ever);
+        engine.script_reads([ReadFault::Delay(Duration::from_secs(1)); 100]);
+        let values = Values::new(Arc::new(engine), KeySpace::new("").unwrap(), 0);
+        let at = Revision::FIRST;
+        let meta =
+            KeyMeta { create_revision: at, mod_revision: at, version: 1, lease: LeaseId::NONE, value_len };
+        let found = vec![Found { object_key: "k".into(), meta, key_value: None }; count];
+        assert!(values.load(found, at).now_or_never().is_none());
+        asked.load(Ordering::Relaxed)
+    }
+
+    #[test]
+    fn many_values_are_asked_for_in_portions_four_at_a_time() {
+        assert_eq!([1, 1024, 1025, 4096, 10_000].map(|count| asked_for(count, 512)), [1, 1, 2, 4, 4]);
+        assert_eq!([4, 5, 100].map(|count| asked_for(count, 1 << 20)), [1, 2, 4]);
     }
 }
