@@ -78,8 +78,11 @@ fn written(config: &Config) -> Vec<OsString> {
     };
     let quota = config.quota_backend_bytes.to_string();
     let prefix = prefix_of(config);
-    let splits: Vec<_> =
-        config.partitions.splits().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
+    // Each with a comma behind it, so that no key is taken for a word.
+    let splits = config.partitions.as_ref().map(|map| match map.count() {
+        1 => "none".to_owned(),
+        _ => map.splits().map(|key| String::from_utf8_lossy(key) + ",").collect(),
+    });
     let (tikv, tls) = (&config.tikv, &config.client_tls);
     let suites: Vec<_> = tls.cipher_suites.iter().map(|suite| suite.name()).collect();
     let file =
@@ -126,7 +129,7 @@ fn written(config: &Config) -> Vec<OsString> {
         ("leader-lease", format!("{}ns", config.leader_lease.as_nanos())),
         ("tikv-gc", if tikv.advances_gc { "advance" } else { "hold" }.to_owned()),
         ("key-prefix", prefix),
-        ("initial-partition-splits", splits.join(",")),
+        ("initial-partition-splits", splits.unwrap_or_default()),
         ("partition-owners", if config.spreads_partitions { "all" } else { "leader" }.to_owned()),
         ("partition-split-writes", config.split_above.writes_per_sec.to_string()),
         ("partition-split-keys", config.split_above.keys.to_string()),

@@ -222,7 +222,7 @@ async fn a_store_on_tikv_is_written_into_a_file_too() {
     let to = |name: &str| format!("--to-snapshot={}", temp.path().join(name).display());
     let (endpoints, prefix) = (cluster.endpoints(), cluster.prefix());
     let export = |to: &str| output(&["export", "--engine=tikv", &endpoints, &prefix, to], &[]);
-    let (server, channel) = on_tikv(&cluster, &[]).await;
+    let (server, channel) = on_tikv(&cluster, &["--initial-partition-splits=none"]).await;
     fill(&channel).await;
     let before = all(&channel).await;
     // With one partition a store is of one revision at any time, and what is acknowledged is in the file.

@@ -341,7 +341,7 @@ async fn open_store(
                 BatchLimits { spans_partitions: true, ..BatchLimits::default() }
             }
         },
-        partitions: config.partitions.clone(),
+        partitions: config.initial_partitions(),
         cluster_id: config.cluster_id,
         ..Settings::new(config.key_space.clone())
     };

@@ -57,8 +57,8 @@ pub struct Config {
     pub key_space: KeySpace,
     /// The store that has to be there; none where any is taken, or one is founded.
     pub cluster_id: Option<u64>,
-    /// How the keys of a store that is founded are split.
-    pub partitions: PartitionMap,
+    /// How the keys of a store that is founded are split; none where that goes by the engine: see [`Config::initial_partitions`].
+    pub partitions: Option<PartitionMap>,
     /// Whether servers that do not lead own partitions too.
     pub spreads_partitions: bool,
     /// When the leader splits partitions by itself.
@@ -128,6 +128,17 @@ pub struct TikvConfig {
     pub gc_lifetime: Duration,
     /// Whether this process has the cluster forget them.
     pub advances_gc: bool,
+}
+
+impl Config {
+    /// The partitions of a store that is founded. Unless they were chosen, servers on TiKV get those of Kubernetes to share; a
+    /// process that is alone gains nothing from several.
+    pub fn initial_partitions(&self) -> PartitionMap {
+        self.partitions.clone().unwrap_or_else(|| match self.engine {
+            EngineKind::Tikv => values::kubernetes_partitions(),
+            EngineKind::Embedded | EngineKind::Memory => PartitionMap::default(),
+        })
+    }
 }
 
 impl EngineKind {

@@ -126,7 +126,7 @@ func (s *Store) fleetArgs(m *member) ([]string, error) {
 	}
 	return []string{
 		"serve", "--engine", "tikv", "--pd-endpoints", s.engine.pd, "--key-prefix", s.engine.prefix,
-		"--initial-partition-splits", "kubernetes", "--name", m.name,
+		"--name", m.name,
 		"--listen-client-urls", m.url(), "--advertise-client-urls", m.url(),
 		"--listen-peer-urls", httpURL(peerPort), "--leader-lease", leaderLease,
 		"--watch-progress-notify-interval", progressInterval,

@@ -26,7 +26,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Starts a server of this name, and waits until it serves.
+    /// Starts a server of this name, and waits until it serves. A store that it founds has one partition.
     pub fn start(cluster: &Cluster, name: &str) -> Member {
         Member::start_with(cluster, name, &[])
     }
@@ -47,6 +47,7 @@ impl Member {
             "--engine=tikv".to_owned(),
             cluster.endpoints(),
             cluster.prefix(),
+            "--initial-partition-splits=none".to_owned(),
             format!("--name={name}"),
             format!("--listen-client-urls=http://{address}"),
             format!("--listen-peer-urls={scheme}://{peer}"),

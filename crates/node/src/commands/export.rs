@@ -31,7 +31,8 @@ also be a copy, or lie on a disk that is mounted read-only.";
 
 pub(super) const DETAILS: &str = "\
 A data directory must have no server. On TiKV stop the servers first: what they write from now on is not in the file. A store
-with several partitions is refused until its servers have stopped, as its newest state is not of one revision before.
+with several partitions, the default there, is refused until its servers have stopped: before, its newest state is not of one
+revision.
 
 The file is written under the name FILE.partial and gets its own name when all of it is durable. A file that exists is never
 overwritten.

@@ -3,7 +3,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use layout::KeySpace;
-use layout::map::PartitionMap;
 use server::tls::TlsVersion;
 use server::{ClientLimits, SplitAbove};
 use tracing::Level;
@@ -217,7 +216,7 @@ fn unset() -> Config {
         leader_lease: Duration::ZERO,
         key_space: KeySpace::new("").expect("an empty prefix is allowed"),
         cluster_id: None,
-        partitions: PartitionMap::default(),
+        partitions: None,
         spreads_partitions: true,
         split_above: SplitAbove { writes_per_sec: 0, keys: 0 },
         listen_client_urls: Vec::new(),

@@ -39,7 +39,7 @@ like) are passed over.
 
 fn entry(setting: &Setting) -> String {
     let default = match setting.default {
-        "" => "none".to_owned(),
+        "" => "not set".to_owned(),
         default => format!("`{default}`"),
     };
     format!(

@@ -241,6 +241,17 @@ fn a_name_is_chosen_later_unless_one_is_given_and_blanks_are_none() {
 }
 
 #[test]
+fn a_store_on_tikv_has_the_partitions_of_kubernetes_unless_others_are_chosen() {
+    let count = |flags: &str| args(flags).config().initial_partitions().count();
+    assert_eq!((count(""), count("--initial-partition-splits=kubernetes")), (1, 9));
+    if cfg!(feature = "tikv") {
+        let on_tikv = |more: &str| count(&format!("--engine=tikv --pd-endpoints=pd:1 {more}"));
+        let chosen = ["", "--initial-partition-splits=none", "--initial-partition-splits=m"];
+        assert_eq!(chosen.map(on_tikv), [9, 1, 2]);
+    }
+}
+
+#[test]
 fn between_servers_tls_is_for_both_sides_or_not_at_all() {
     let on_tikv = |more: &str| args(&format!("--engine=tikv --pd-endpoints=pd:1 {more}"));
     let all = "--peer-cert-file=/c --peer-key-file=/k --peer-trusted-ca-file=/a";

@@ -127,14 +127,24 @@ pub(crate) fn cluster_id(value: &str) -> Result<Option<u64>, String> {
     })
 }
 
-/// Keys to split before, or the word for those of Kubernetes.
-pub(crate) fn partitions(value: &str) -> Result<PartitionMap, String> {
-    let splits = match value {
-        "kubernetes" => KUBERNETES_SPLITS.map(str::to_owned).to_vec(),
-        value => list(value),
-    };
+/// Each resource that a large cluster writes most in a partition of its own, and one for what lies between two of them.
+pub(crate) fn kubernetes_partitions() -> PartitionMap {
+    split_at(KUBERNETES_SPLITS.map(str::to_owned).to_vec()).expect("these keys ascend")
+}
+
+/// Keys to split before, or the word for those of Kubernetes, or for none. Nothing leaves the choice open.
+pub(crate) fn partitions(value: &str) -> Result<Option<PartitionMap>, String> {
+    match value {
+        "" => Ok(None),
+        "none" => Ok(Some(PartitionMap::default())),
+        "kubernetes" => Ok(Some(kubernetes_partitions())),
+        keys => split_at(list(keys)).map(Some),
+    }
+}
+
+fn split_at(splits: Vec<String>) -> Result<PartitionMap, String> {
     let keys: Result<Vec<Key>, _> = splits.into_iter().map(Key::new).collect();
-    let keys = keys.map_err(|_| "expected keys, separated by commas, or `kubernetes`".to_owned())?;
+    let keys = keys.map_err(|_| "expected keys, separated by commas, `kubernetes` or `none`".to_owned())?;
     PartitionMap::split_at(&keys).map_err(|error| error.to_string())
 }
 
@@ -144,7 +154,7 @@ mod tests {
 
     #[test]
     fn each_busy_resource_of_kubernetes_has_a_partition_to_itself() {
-        let map = partitions("kubernetes").unwrap();
+        let map = kubernetes_partitions();
         let place = |resource: &str| map.place_of(format!("/registry/{resource}/default/x").as_bytes());
         let (busy, beside) = (
             ["events", "leases", "minions", "pods"],

@@ -108,9 +108,7 @@ spec:
             {{- with .Values.keyPrefix }}
             - --key-prefix={{ . }}
             {{- end }}
-            {{- with .Values.initialPartitionSplits }}
-            - {{ printf "--initial-partition-splits=%s" . | quote }}
-            {{- end }}
+            - {{ .Values.initialPartitionSplits | default "none" | printf "--initial-partition-splits=%s" | quote }}
             - --listen-client-urls={{ include "orlop.client-scheme" . }}://{{ .Values.listenAddress }}:2379
             - --advertise-client-urls={{ include "orlop.client-scheme" . }}://{{ include "orlop.host" . }}:2379
             - --listen-peer-urls={{ include "orlop.peer-scheme" . }}://{{ .Values.listenAddress }}:2380

@@ -10,6 +10,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -73,10 +74,7 @@ func run(args []string) (int, error) {
 	}
 
 	common := append(without(args, dropped), "--engine", "tikv", "--pd-endpoints", pd, "--leader-lease", leaderLease,
-		"--key-prefix", fmt.Sprintf("orlop-test/%016x/", rand.Uint64()))
-	if splits := os.Getenv(splitsVariable); splits != "" {
-		common = append(common, "--initial-partition-splits", splits)
-	}
+		"--key-prefix", fmt.Sprintf("orlop-test/%016x/", rand.Uint64()), "--initial-partition-splits", cmp.Or(os.Getenv(splitsVariable), "none"))
 	if owners := os.Getenv(ownersVariable); owners != "" {
 		common = append(common, "--partition-owners", owners)
 	}
