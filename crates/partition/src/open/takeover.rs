@@ -180,8 +180,7 @@ impl Opening {
         let held_up_for_a_lease = async {
             loop {
                 clock.sleep_until(clock.now() + lease.look()).await;
-                let read = self.world.engine.get_many(&[self.settings.space.log_key(system, known)]).await;
-                if read.is_ok()
+                if self.can_read(&self.settings.space.log_key(system, known)).await
                     && self.world.engine.time().await.is_ok_and(|now| silence.lasts_a_lease(now, lease))
                 {
                     return;
@@ -196,6 +195,11 @@ impl Opening {
         // The heartbeat may turn out to be committed: only the look decides.
         self.settle_log(system).await?;
         self.newest(system, known).await
+    }
+
+    async fn can_read(&self, key: &[u8]) -> bool {
+        let Ok(snapshot) = self.snapshot().await else { return false };
+        snapshot.get(key).await.is_ok()
     }
 
     /// Tells this process who leads, if that is news: who has written this slot of the system partition.
