@@ -20,7 +20,8 @@ use std::time::Duration;
 use authority::Authority;
 use base::{Clock, SystemClock};
 use clients::{
-    connect, events_until, free_address, get, http, pause, put, try_get, watch, watch_as, watched, went_on,
+    connect, events_until, free_address, get, http, pause, put, try_get, watch, watch_as, watch_range,
+    watched, went_on,
 };
 use cluster::Cluster;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -681,6 +682,12 @@ async fn one_that_lost_the_leaders_stream_finds_all_of_it_in_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_that_lost_the_leaders_stream_finds_it_in_the_logs_of_several_partitions() {
+    let two_logs = ["--initial-partition-splits=m", "--partition-owners=leader", "--history-bytes=0"];
+    assert!(values_read_after_a_sleep(&two_logs).await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_that_lost_the_leaders_stream_is_sent_what_the_leader_remembers() {
     // The log of a single partition is also read while there is no connection.
     let two_logs = ["--initial-partition-splits=m", "--partition-owners=leader"];
@@ -695,7 +702,7 @@ async fn values_read_after_a_sleep(of_leader: &[&str]) -> u64 {
     follower.ready().await;
     let (to_leader, to_follower) = (leader.connect().await, follower.connect().await);
     let start = put(&to_leader, "k", "start").await.unwrap();
-    let mut watch_here = watch(&to_follower, "k", start).await;
+    let mut watch_here = watch_range(&to_follower, "k", "z", start).await;
     let mut seen = events_until(&mut watch_here, |value| value == "start").await;
     let read_before = engine_reads(&follower, "get_many");
     follower.program.signal(Signal::STOP);
@@ -705,7 +712,7 @@ async fn values_read_after_a_sleep(of_leader: &[&str]) -> u64 {
     while missed < 50 {
         missed += usize::from(leader.metric("orlop_leader_followers") == Some(0));
         let value = number.to_string();
-        written.push((put(&to_leader, "k", &value).await.unwrap(), value));
+        written.push((put(&to_leader, ["k", "x"][number % 2], &value).await.unwrap(), value));
         number += 1;
         pause().await;
     }

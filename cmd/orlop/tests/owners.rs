@@ -218,6 +218,7 @@ async fn each_server_carries_out_its_share_with_one_commit_for_a_batch() {
     let count = |name: &str| members.iter().map(|member| member.metric(name).unwrap()).collect::<Vec<_>>();
     let (puts, commits) = ("etcd_mvcc_put_total", "orlop_engine_commits_total{outcome=\"committed\"}");
     let asked = || members[0].metric("orlop_leader_revision_requests_total").unwrap();
+    let begun = SystemClock.now();
     let before = (count(puts), count(commits), asked());
     for round in 0..ROUNDS {
         let value = round.to_string();
@@ -230,11 +231,14 @@ async fn each_server_carries_out_its_share_with_one_commit_for_a_batch() {
     let carried_out: Vec<_> = after.0.iter().zip(&before.0).map(|(after, before)| after - before).collect();
     let share = ROUNDS * KEYS.len() as u64 / 3;
     assert_eq!(carried_out, [share; 3], "each the writes to its own partitions");
-    for ((after, before), name) in after.1.iter().zip(&before.1).zip(["a", "b", "c"]) {
-        // Of its own, heartbeats of the leader left out: it writes some in a second.
+    // One in a quarter of the lease, and one that was on its way.
+    let heartbeats = (SystemClock.now() - begun).as_secs() / 5 + 2;
+    for ((after, before), (name, beside)) in
+        after.1.iter().zip(&before.1).zip([("a", heartbeats), ("b", 0), ("c", 0)])
+    {
         let commits = after - before;
         println!("{name}: {commits} commits for {share} writes");
-        assert!(name == "a" || commits <= share, "{name} committed {commits} times for {share} writes");
+        assert!(commits <= share + beside, "{name} committed {commits} times for {share} writes");
     }
     let of_owners = after.1[1] + after.1[2] - before.1[1] - before.1[2];
     assert_eq!(after.2 - before.2, of_owners, "the leader is asked once for each batch of another owner");

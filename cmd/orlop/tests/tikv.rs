@@ -240,8 +240,7 @@ async fn who_leads_has_tikv_forget_old_versions() {
 
 #[tokio::test]
 async fn it_waits_for_pd_alive_and_not_ready() {
-    if Cluster::is_real() {
-        println!("a PD that is not there yet cannot be a real one: not run on ORLOP_TEST_PD");
+    if Cluster::rules_out("a PD that is not there yet") {
         return;
     }
     let (pd, address) = (free_address(), free_address());
@@ -269,8 +268,7 @@ async fn it_waits_for_pd_alive_and_not_ready() {
 /// As when a cluster was deleted and set up again under its names, and the servers were forgotten.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_cluster_at_the_address_of_pd_is_named_and_not_taken_for_the_store() {
-    if Cluster::is_real() {
-        println!("a real cluster is not replaced for a test: not run on ORLOP_TEST_PD");
+    if Cluster::rules_out("a cluster that is replaced") {
         return;
     }
     let pd = free_address();

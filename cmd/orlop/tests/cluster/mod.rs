@@ -2,7 +2,7 @@
 
 #![allow(dead_code, reason = "each test program uses its part of it")]
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 
 use base::{Random, SystemRandom};
@@ -59,8 +59,18 @@ impl Cluster {
 
     /// As [`Cluster::start`]; none where that is a real one, which takes no faults.
     pub fn with_faults() -> Option<Cluster> {
-        let cluster = Cluster::start();
-        cluster.admin.is_some().then_some(cluster)
+        (!Cluster::rules_out("faults to order")).then(Cluster::start)
+    }
+
+    /// Whether a test cannot run, because it `needs` what a real cluster does not offer. It says so then.
+    pub fn rules_out(needs: &str) -> bool {
+        if Cluster::is_real() {
+            let test = std::thread::current().name().unwrap_or_default().to_owned();
+            // Not by `println!`, of which nothing is shown when the test passes.
+            let said = format!("{test} needs {needs}: not run on ORLOP_TEST_PD\n");
+            std::io::stdout().write_all(said.as_bytes()).unwrap();
+        }
+        Cluster::is_real()
     }
 
     /// The same cluster and keys under other addresses, at which `/cut` takes a store away.

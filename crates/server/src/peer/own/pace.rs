@@ -86,7 +86,7 @@ mod tests {
             gone.extend(goes(&mut stream));
             assert!(place < gone.len() + 100, "{place}");
             assert!(asks.get() <= 2 * (place as u64 / 100 + 1), "{place}");
-            clock.advance(WINDOW / 100);
+            clock.advance(Duration::from_micros(10));
         }
         assert!(gone.into_iter().eq(0..=1000));
     }
