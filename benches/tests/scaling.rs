@@ -135,6 +135,8 @@ fn page() -> String {
     let costs @ Costs { own_write, adopt, send_batch, follow, owned_write, forward, read, ask } = run.costs();
     let rows: String = FLEETS.iter().map(|&servers| costs.row(servers)).collect();
     let together: String = (1..=4).map(|servers| run.row(servers)).collect();
+    let (calculated, measured) = (costs.leader(4.0), run.cpu(CREATES, 4, 1));
+    let share = 100.0 * calculated / measured;
     let times = run.create(4) / run.create(1);
     format!(
         "\
@@ -171,7 +173,7 @@ those of the TiKV server, which takes half of them, and of the clients: so more 
 |---|---|---|---|---|
 {together}
 **The CPU time for a write grows with the number of servers**, because each of them follows every event, and passes on most of
-what its clients write: {times:.1} times with four servers what one takes. The leader pays more here than the calculation below has it.
+what its clients write: {times:.1} times with four servers what one takes.
 It was 3.4 times, until calls that go to another server shared messages ([ADR 0022](adr/0022-calls-go-to-others-together.md)).
 
 ## Where it ends
@@ -182,6 +184,9 @@ and writes without reads:
 | servers | leader, µs for a write | every other one | thousand writes/s at most | then the leader sends, Gbit/s | thousand reads of the newest/s at most |
 |---|---|---|---|---|---|
 {rows}
+**Take these as upper bounds.** Where the calculation can be compared, it is too good: with four servers it has {calculated:.0} µs for the leader, and above
+{measured:.0} were measured. If it is off by as much with more, they end at {share:.0} % of these writes.
+
 **The leader is the ceiling from a few servers on.** It gives out the revisions, and hears of the events of all partitions
 ([ADR 0014](adr/0014-owners-beside-the-leader.md)). More servers take the writing off it, until what it does for the writes of
 others is all that is left. It sends events to {FED} servers, who pass them on
