@@ -15,7 +15,7 @@ use std::process::Output;
 
 use authority::Authority;
 use program::{Program, failed, output, succeeded, text};
-use single::{all, fill, start, stop};
+use single::{all, fill, splits, start, stop};
 
 fn migrate(from: &str, dir: &Path, flags: &[&str]) -> Output {
     let (from, dir) = (format!("--from={from}"), format!("--data-dir={}", dir.display()));
@@ -52,6 +52,35 @@ async fn a_store_moves_and_what_was_done_is_said() {
     stop(server);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_is_split_as_asked_when_it_is_migrated_imported_or_restored() {
+    let temp = tempfile::tempdir().unwrap();
+    let at = |name: &str| temp.path().join(name).display().to_string();
+    let (server, address, channel) = start(at("old").as_ref()).await;
+    fill(&channel).await;
+    let before = all(&channel).await;
+    let flag = "--initial-partition-splits=/registry/010,/registry/020";
+    let variable = [("ORLOP_INITIAL_PARTITION_SPLITS", "/registry/030")];
+    succeeded(&migrate(&address, at("migrated").as_ref(), &["--switch", flag]));
+    succeeded(&output(&["backup", "--endpoints", &address, "--to", &at("a.backup")], &[]));
+    succeeded(&output(&["restore", &at("a.backup"), "--data-dir", &at("restored")], &variable));
+    succeeded(&output(&["export", "--data-dir", &at("migrated"), "--to-snapshot", &at("a.db")], &[]));
+    let import = ["import", "--from-snapshot", &at("a.db"), "--data-dir", &at("imported"), flag];
+    assert!(output(&import, &variable).status.success());
+    drop(channel);
+    stop(server);
+    let by_flag = &["/registry/010", "/registry/020"][..];
+    for (name, expected) in [("migrated", by_flag), ("restored", &["/registry/030"]), ("imported", by_flag)] {
+        succeeded(&output(&["check", "--data-dir", &at(name)], &[]));
+        let (server, address, channel) = start(at(name).as_ref()).await;
+        assert_eq!(splits(&address), expected, "{name}");
+        assert_eq!(all(&channel).await.kvs, before.kvs, "{name}");
+        assert!(clients::put(&channel, "/registry/015", "").await.unwrap() > before.header.unwrap().revision);
+        drop(channel);
+        stop(server);
+    }
+}
+
 #[test]
 fn a_command_line_that_cannot_be_meant_is_refused() {
     for (flags, text_of) in [
@@ -60,6 +89,7 @@ fn a_command_line_that_cannot_be_meant_is_refused() {
         (&["migrate", "--from=a", "--dry-run", "--switch"], "--switch"),
         (&["migrate", "--from=a", "--from-cert=b"], "--from-key"),
         (&["migrate", "--from=a", "--engine=tikv"], "--pd-endpoints"),
+        (&["migrate", "--from=a", "--initial-partition-splits=b,a"], "must ascend"),
     ] {
         let refused = output(flags, &[]);
         assert_eq!(refused.status.code(), Some(64), "{flags:?}");
@@ -175,6 +205,10 @@ async fn a_store_moves_to_tikv_and_only_to_a_free_prefix() {
         clients::pause().await;
     }
     assert_eq!(all(&clients::connect(&address).await).await.kvs, before.kvs);
+    assert!(
+        splits(&address).contains(&"/registry/pods/".to_owned()),
+        "as a store that a server founds there"
+    );
     stop(server);
     drop(channel);
     stop(source);

@@ -18,6 +18,7 @@ mod new_file;
 mod page;
 mod partition;
 mod restore;
+mod splits;
 mod store;
 mod top;
 pub(crate) mod tree;
@@ -131,6 +132,16 @@ impl OperatorCommand {
             | OperatorCommand::Top(_) => None,
         }
     }
+
+    /// Where its keys are split, if the command founds a store.
+    fn splits(&mut self) -> Option<&mut splits::SplitArguments> {
+        match self {
+            OperatorCommand::Import(arguments) => Some(&mut arguments.splits),
+            OperatorCommand::Migrate(arguments) => Some(&mut arguments.splits),
+            OperatorCommand::Restore(arguments) => Some(&mut arguments.splits),
+            _ => None,
+        }
+    }
 }
 
 /// The names of the commands.
@@ -150,7 +161,11 @@ pub(crate) fn parse(source: &dyn Source, problems: &mut Problems) -> Option<Pars
     match CommandLine::try_parse_from(line) {
         Ok(CommandLine { mut command }) => {
             if let Some(store) = command.store() {
-                store.complete(&variables_and_file(source, problems), problems);
+                let variables = variables_and_file(source, problems);
+                store.complete(&variables, problems);
+                if let Some(splits) = command.splits() {
+                    splits.complete(&variables, problems);
+                }
             }
             Some(Parsed::Run(Box::new(command)))
         }
@@ -200,10 +215,7 @@ fn complete(
     variables: &[(OsString, OsString)],
     problems: &mut Problems,
 ) {
-    let set = |name: &str| {
-        let found = variables.iter().find(|(variable, value)| variable == name && !value.is_empty());
-        found.map(|(_, value)| value)
-    };
+    let set = |name| variable(variables, name);
     if data_dir.is_none() {
         *data_dir = Some(set("ORLOP_DATA_DIR").map_or_else(|| "./orlop-data".into(), PathBuf::from));
     }
@@ -213,6 +225,11 @@ fn complete(
             Err(reason) => problems.add(format_args!("ORLOP_KEY_PREFIX: {reason}")),
         }
     }
+}
+
+/// The value of a variable that is set and not empty.
+fn variable<'v>(variables: &'v [(OsString, OsString)], name: &str) -> Option<&'v OsString> {
+    variables.iter().find(|(variable, value)| variable == name && !value.is_empty()).map(|(_, value)| value)
 }
 
 /// Reads a key prefix for clap.

@@ -36,7 +36,7 @@ pub(crate) use settings::{SETTINGS, TIKV_GC_LIFETIME_MIN};
 pub use source::{Process, Source};
 pub use tls::{PeerTlsConfig, TlsConfig};
 pub use url::ListenUrl;
-pub(crate) use values::addresses as tikv_addresses;
+pub(crate) use values::{addresses as tikv_addresses, default_partitions, partitions as read_partitions};
 
 /// Everything that a user can choose about a server.
 #[derive(Clone, Debug, PartialEq)]
@@ -131,13 +131,9 @@ pub struct TikvConfig {
 }
 
 impl Config {
-    /// The partitions of a store that is founded. Unless they were chosen, servers on TiKV get those of Kubernetes to share; a
-    /// process that is alone gains nothing from several.
+    /// The partitions of a store that is founded.
     pub fn initial_partitions(&self) -> PartitionMap {
-        self.partitions.clone().unwrap_or_else(|| match self.engine {
-            EngineKind::Tikv => values::kubernetes_partitions(),
-            EngineKind::Embedded | EngineKind::Memory => PartitionMap::default(),
-        })
+        self.partitions.clone().unwrap_or_else(|| default_partitions(self.engine == EngineKind::Tikv))
     }
 }
 

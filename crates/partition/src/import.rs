@@ -4,6 +4,7 @@
 //! back that this frees. Nothing is served before all of them are there: the identity says that the import is not
 //! finished, and only the last batch makes it a store's.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use engine::{Batch, CommitError, Direction, Engine, KeySpan, Snapshot};
 use layout::KeySpace;
 use layout::log::{Body, Epoch, Incarnation, LogRecord, PartitionId, Slot, SystemChange};
+use layout::map::PartitionMap;
 use layout::meta::{FORMAT, Identity, UNFINISHED};
 use layout::system::LeaseRecord;
 use model::{Change, ChangeKind, Key, KeyMeta, LeaseId, Revision};
@@ -80,6 +82,7 @@ pub struct Import {
     engine: Arc<dyn Engine>,
     space: KeySpace,
     cluster_id: u64,
+    partitions: PartitionMap,
     batch: Batch,
     batch_bytes: usize,
     /// The changes of the newest revision, in their order.
@@ -113,6 +116,7 @@ impl Import {
             engine,
             space,
             cluster_id,
+            partitions: PartitionMap::default(),
             batch: Batch::new(),
             batch_bytes: 0,
             changes: Vec::new(),
@@ -128,6 +132,12 @@ impl Import {
         steps: Steps,
     ) -> Import {
         Import { steps: Some(steps), ..Import::of(engine, space, cluster_id) }
+    }
+
+    /// The store will have these partitions instead of one. None of them may have been split off another one: they are as
+    /// [`PartitionMap::split_at`] makes them.
+    pub fn with_partitions(self, partitions: PartitionMap) -> Import {
+        Import { partitions, ..self }
     }
 
     /// Takes the place, so that nobody else founds a store here.
@@ -206,16 +216,40 @@ impl Import {
             self.put(self.space.compacted_key(), compacted).await?;
             self.slot_of_system(vec![SystemChange::Compacted(revision)]).await?;
         }
-        let changes = std::mem::take(&mut self.changes);
-        self.slot(PartitionId::FIRST, Slot(1), Revision::FIRST, Body::Filler).await?;
-        let body = if changes.is_empty() { Body::Filler } else { Body::Changes(changes) };
+        self.begin_partitions().await?;
         if revision > Revision::FIRST {
-            self.slot(PartitionId::FIRST, Slot(2), revision, body).await?;
+            self.log_newest(revision).await?;
         }
         if self.next == Slot(1) {
             self.slot(PartitionId::SYSTEM, Slot(1), Revision::FIRST, Body::Filler).await?;
         }
         self.flush().await
+    }
+
+    async fn begin_partitions(&mut self) -> Result<(), ImportFailure> {
+        if self.partitions.count() > 1 {
+            self.put(self.space.partitions_key(), self.space.encode_partitions(&self.partitions)).await?;
+        }
+        for partition in self.partitions.ids() {
+            self.slot(partition, Slot(1), Revision::FIRST, Body::Filler).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the newest revision as a transaction is written: a slot in each partition of which it has changed keys.
+    async fn log_newest(&mut self, revision: Revision) -> Result<(), ImportFailure> {
+        let mut by_place = BTreeMap::<usize, Vec<Change>>::new();
+        for change in std::mem::take(&mut self.changes) {
+            by_place.entry(self.partitions.place_of(change.key.as_slice())).or_default().push(change);
+        }
+        // Some log has to say where the store is.
+        if by_place.is_empty() {
+            return self.slot(PartitionId::FIRST, Slot(2), revision, Body::Filler).await;
+        }
+        for (place, changes) in by_place {
+            self.slot(PartitionId::at(place), Slot(2), revision, Body::Changes(changes)).await?;
+        }
+        Ok(())
     }
 
     /// Makes it a store.

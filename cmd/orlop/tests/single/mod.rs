@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use tonic::transport::Channel;
 
 use crate::clients::{connect, put, together};
-use crate::program::Program;
+use crate::program::{Program, output, succeeded};
 
 /// Has a server listen where the system wants it.
 pub const FREE_PORT: &str = "--listen-client-urls=http://127.0.0.1:0";
@@ -51,4 +51,12 @@ pub async fn all(channel: &Channel) -> RangeResponse {
         RangeRequest { key: [0].to_vec().into(), range_end: [0].to_vec().into(), ..RangeRequest::default() };
     let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(1 << 30);
     kv.range(everything).await.unwrap().into_inner()
+}
+
+/// The keys before which the store of this server is split.
+pub fn splits(address: &str) -> Vec<String> {
+    let listed = succeeded(&output(&["partition", "list", "-o", "json", "--endpoints", address], &[]));
+    let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
+    let partitions = listed["partitions"].as_array().unwrap().iter().skip(1);
+    partitions.map(|partition| partition["start"].as_str().unwrap().to_owned()).collect()
 }

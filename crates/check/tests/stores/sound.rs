@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base::SeededRandom;
 use engine::MemoryEngine;
+use layout::map::PartitionMap;
 use model::{Change, ChangeKind, KeyMeta, LeaseId, Revision};
 use partition::Import;
 
@@ -59,9 +60,13 @@ async fn a_lease_is_not_missed_whose_grant_stays_in_the_log_and_whose_end_was_tr
 
 #[tokio::test]
 async fn a_store_that_was_imported_is_sound_also_when_it_goes_on() {
-    for revision in [9, 1_000_009] {
+    // The newest revision has changed nothing in the first and the last of these.
+    let four = PartitionMap::split_at(&["b", "c", "d"].map(key)).unwrap();
+    let maps = [PartitionMap::default(), four];
+    for (revision, partitions) in maps.iter().flat_map(|map| [(9, map.clone()), (1_000_009, map.clone())]) {
         let engine = Arc::new(MemoryEngine::new());
-        let mut import = Import::begin(engine.clone(), &SeededRandom::new(5), space()).await.unwrap();
+        let import = Import::begin(engine.clone(), &SeededRandom::new(5), space()).await.unwrap();
+        let mut import = import.with_partitions(partitions);
         let meta = |created, modified, version, value: &str| KeyMeta {
             create_revision: Revision::new(created),
             mod_revision: Revision::new(modified),

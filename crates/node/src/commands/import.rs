@@ -13,6 +13,7 @@ use clap::Args;
 use snapshot::ReadError;
 
 use super::OutputFormat;
+use super::splits::SplitArguments;
 use super::store::{StoreArguments, runtime};
 use crate::console;
 use failure::ImportCommandFailure;
@@ -57,6 +58,8 @@ pub struct ImportArguments {
     from_snapshot: PathBuf,
     #[command(flatten)]
     pub(super) store: StoreArguments,
+    #[command(flatten)]
+    pub(super) splits: SplitArguments,
     /// Go on so many revisions above the snapshot's, so that no client meets a revision again that it has seen
     #[arg(long, value_name = "COUNT", default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
@@ -111,7 +114,7 @@ async fn import(arguments: &ImportArguments) -> Result<Loaded, ImportCommandFail
         return Err(ImportCommandFailure::LargeRevision(changed().count()));
     }
 
-    let founding = arguments.store.found().await?;
+    let founding = arguments.store.found(&arguments.splits).await?;
     let loaded = async {
         let import = founding.import().await?;
         progress.phase("writing the keys");

@@ -22,6 +22,7 @@ use tonic::transport::Channel;
 
 use super::OutputFormat;
 use super::client::{ClientFailure, Flags, Servers};
+use super::splits::SplitArguments;
 use super::store::{StoreArguments, StoreFailure, runtime};
 use crate::console;
 use failure::MigrateFailure;
@@ -71,6 +72,8 @@ pub struct MigrateArguments {
     from: SourceArguments,
     #[command(flatten)]
     pub(super) store: StoreArguments,
+    #[command(flatten)]
+    pub(super) splits: SplitArguments,
     /// When everything is copied, compare both and make a store of the copy
     #[arg(long)]
     switch: bool,
@@ -138,7 +141,7 @@ async fn migrate(arguments: &MigrateArguments) -> Result<(), MigrateFailure> {
     if left.is_none() {
         arguments.store.mark()?;
     }
-    let founding = arguments.store.write().await?;
+    let founding = arguments.store.write(&arguments.splits).await?;
     let moved = async {
         let mut mover = Mover::open((&arguments.from, &place), source, &founding, stop).await?;
         arguments.go_on(&mut mover).await

@@ -15,6 +15,7 @@ use thiserror::Error;
 use super::OutputFormat;
 use super::bar::Bar;
 use super::import::MAY_BE_STORE;
+use super::splits::SplitArguments;
 use super::store::{StoreArguments, StoreFailure, runtime};
 use crate::console;
 use files::{FileFailure, Files};
@@ -59,6 +60,8 @@ pub struct RestoreArguments {
     next: Vec<PathBuf>,
     #[command(flatten)]
     pub(super) store: StoreArguments,
+    #[command(flatten)]
+    pub(super) splits: SplitArguments,
     /// Go on so many revisions above the backup's; more than before, where a store was restored and served since the backup
     #[arg(long, value_name = "COUNT", default_value_t = BUMP, value_parser = clap::value_parser!(i64).range(1..))]
     bump_revision: i64,
@@ -143,7 +146,7 @@ async fn restore(arguments: &RestoreArguments) -> Result<(Totals, Revision), Res
     let revision = revision.ok_or(RestoreFailure::Revision(arguments.bump_revision))?;
     let mut files = files()?;
     let place = arguments.store.place();
-    let founding = arguments.store.found().await?;
+    let founding = arguments.store.found(&arguments.splits).await?;
     let loaded = match founding.import().await {
         Ok(mut import) => {
             let bar = Bar::of_keys(totals.keys);

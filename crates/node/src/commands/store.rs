@@ -10,10 +10,12 @@ use clap::{Args, ValueEnum};
 use engine::{CommitError, Engine, FilePlace, ReadError, Snapshot, Usage, Verified};
 use engine_embedded::{EmbeddedEngine, OpenError, ReadOnlyEngine};
 use layout::KeySpace;
+use layout::map::PartitionMap;
 use model::Key;
 use partition::{Import, ImportFailure};
 use thiserror::Error;
 
+use super::splits::SplitArguments;
 use crate::config::{Problems, TIKV_GC_LIFETIME_MIN, duration_at_least, refuse_tikv_flags, tikv_addresses};
 use crate::data_dir;
 
@@ -133,6 +135,7 @@ pub(super) struct Founding {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) space: KeySpace,
     pub(super) revision_limit: RevisionLimit,
+    pub(super) partitions: PartitionMap,
     /// The data directory, where it is marked.
     marked: Option<PathBuf>,
 }
@@ -157,7 +160,7 @@ impl Founding {
     pub(super) async fn import(&self) -> Result<Import, ImportFailure> {
         let import = Import::begin(self.engine.clone(), &SystemRandom, self.space.clone()).await?;
         match self.begun() {
-            Ok(()) => Ok(import),
+            Ok(()) => Ok(import.with_partitions(self.partitions.clone())),
             Err(failure) => Err(ImportFailure::Write(CommitError::Unavailable(failure.to_string()))),
         }
     }
@@ -201,10 +204,7 @@ impl StoreArguments {
     }
 
     fn complete_tikv(&mut self, variables: &[(OsString, OsString)], problems: &mut Problems) {
-        let set = |name: &str| {
-            let found = variables.iter().find(|(variable, value)| variable == name && !value.is_empty());
-            found.map(|(_, value)| value)
-        };
+        let set = |name| super::variable(variables, name);
         if let (None, Some(value)) = (self.engine, set("ORLOP_ENGINE")) {
             match StoreEngine::from_str(&value.to_string_lossy(), true) {
                 Ok(engine) => self.engine = Some(engine),
@@ -333,10 +333,10 @@ impl StoreArguments {
     }
 
     /// The engine for a new store. A data directory must be empty or not there; what is on TiKV is for the caller to see.
-    pub(super) async fn found(&self) -> Result<Founding, StoreFailure> {
+    pub(super) async fn found(&self, splits: &SplitArguments) -> Result<Founding, StoreFailure> {
         self.check_free()?;
         self.mark()?;
-        self.write().await.map_err(|failure| match failure {
+        self.write(splits).await.map_err(|failure| match failure {
             // Somebody else founds a store there.
             failure @ StoreFailure::Open(OpenError::Locked { .. }) => failure,
             StoreFailure::Open(source) => StoreFailure::Unmade { dir: self.data_dir().to_owned(), source },
@@ -360,7 +360,7 @@ impl StoreArguments {
     }
 
     /// The engine, for who knows what is there.
-    pub(super) async fn write(&self) -> Result<Founding, StoreFailure> {
+    pub(super) async fn write(&self, splits: &SplitArguments) -> Result<Founding, StoreFailure> {
         let space = self.space()?;
         let engine: Arc<dyn Engine> = match self.engine() {
             StoreEngine::Embedded => {
@@ -375,7 +375,8 @@ impl StoreArguments {
             StoreEngine::Tikv => return Err(StoreFailure::NotBuilt),
         };
         let marked = self.is_marked().then(|| self.data_dir().to_owned());
-        Ok(Founding { engine, space, revision_limit: self.revision_limit(), marked })
+        let partitions = splits.partitions(!self.is_directory());
+        Ok(Founding { engine, space, revision_limit: self.revision_limit(), partitions, marked })
     }
 
     #[cfg(feature = "tikv")]

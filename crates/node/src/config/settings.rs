@@ -499,10 +499,9 @@ pub(crate) static SETTINGS: &[Setting] = &[
         summary: "Where the keys of a new store are split into partitions, each with a log of its own",
         detail: "Keys in ascending order, separated by commas: each is the first of a partition. `kubernetes` stands for \
                  the borders of the busiest resources under `/registry/`: events, leases, nodes, pods; `none` for a \
-                 single partition. Without it: `kubernetes` with `--engine tikv`, else `none`. Only used when a server \
-                 founds a store. One that exists keeps its partitions; one that is imported, migrated or restored has one. \
-                 Partitions are written at the same \
-                 time: then a number may be left out in the order of revisions, and of one transaction's events over \
+                 single partition. Without it: `kubernetes` with `--engine tikv`, else `none`. Only used when a store is \
+                 founded, also by `orlop import`, `migrate` and `restore`: one that exists keeps its partitions. They are \
+                 written at the same time: then a number may be left out in the order of revisions, and of one transaction's events over \
                  several partitions those of one partition come together.",
         set: |config, value| values::partitions(value).map(|map| config.partitions = map),
     },

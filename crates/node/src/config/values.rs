@@ -128,8 +128,13 @@ pub(crate) fn cluster_id(value: &str) -> Result<Option<u64>, String> {
 }
 
 /// Each resource that a large cluster writes most in a partition of its own, and one for what lies between two of them.
-pub(crate) fn kubernetes_partitions() -> PartitionMap {
+fn kubernetes_partitions() -> PartitionMap {
     split_at(KUBERNETES_SPLITS.map(str::to_owned).to_vec()).expect("these keys ascend")
+}
+
+/// Where none were chosen: servers on TiKV get those of Kubernetes to share; a process that is alone gains nothing from several.
+pub(crate) fn default_partitions(is_on_tikv: bool) -> PartitionMap {
+    if is_on_tikv { kubernetes_partitions() } else { PartitionMap::default() }
 }
 
 /// Keys to split before, or the word for those of Kubernetes, or for none. Nothing leaves the choice open.

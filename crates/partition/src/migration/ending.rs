@@ -1,5 +1,6 @@
 use engine::{Batch, KeySpan};
 use layout::log::{PartitionId, Slot};
+use layout::map::{PARTITIONS_MAX, PartitionMap};
 use layout::meta::Moving;
 use model::{Change, KeyRange, LeaseId, Revision};
 
@@ -17,6 +18,8 @@ pub struct Ending {
     pub changes: Vec<Change>,
     /// The versions that these have replaced or deleted, as far as they are known.
     pub replaced: Vec<Copied>,
+    /// As for [`Import::with_partitions`].
+    pub partitions: PartitionMap,
 }
 
 /// A store of which everything is there but that it is one.
@@ -38,10 +41,10 @@ impl Migration {
         if std::mem::replace(&mut self.is_over, true) {
             return Err(MigrationFailure::Over);
         }
-        let Ending { revision, leases, changes, replaced } = ending;
+        let Ending { revision, leases, changes, replaced, partitions } = ending;
         self.steps.set(Moving { is_ending: true, ..self.state().clone() });
-        let mut import =
-            Import::of_copied((self.engine.clone(), self.space.clone(), self.cluster_id), self.steps.clone());
+        let place = (self.engine.clone(), self.space.clone(), self.cluster_id);
+        let mut import = Import::of_copied(place, self.steps.clone()).with_partitions(partitions);
         let written = async {
             for (lease, ttl_secs) in leases {
                 import.lease(lease, ttl_secs).await?;
@@ -60,15 +63,16 @@ impl Migration {
 
     /// Deletes what was written to make a store of what is copied.
     pub(super) async fn take_back_ending(&mut self) -> Result<(), MigrationFailure> {
-        for partition in [PartitionId::SYSTEM, PartitionId::FIRST] {
-            let span = self.space.log_span(partition, Slot(0));
-            self.delete_span(KeySpan { start: span.start, end: Some(span.end) }).await?;
-        }
+        // Whoever wrote them may have been told other partitions.
+        let [first, last] = [PartitionId::SYSTEM, PartitionId::at(PARTITIONS_MAX - 1)]
+            .map(|partition| self.space.log_span(partition, Slot(0)));
+        self.delete_span(KeySpan { start: first.start, end: Some(last.end) }).await?;
         let span = self.space.system_span();
         self.delete_span(KeySpan { start: span.start, end: Some(span.end) }).await?;
         self.delete_replaced().await?;
         let mut batch = Batch::new();
         batch.delete(self.space.compacted_key());
+        batch.delete(self.space.partitions_key());
         self.step(batch, Moving { is_ending: false, ..self.state().clone() }).await
     }
 

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use base::SeededRandom;
 use bytes::Bytes;
 use engine::fault::FaultEngine;
-use engine::{Engine, MemoryEngine};
+use engine::{Direction, Engine, KeySpan, MemoryEngine};
+use layout::log::{PartitionId, Slot};
+use layout::map::PartitionMap;
 use model::{Change, ChangeKind, Key, KeyMeta, KeyRange, LeaseId, ReadRevision, Revision};
 use partition::{
     Arrival, Copied, Ending, Import, ImportFailure, Migration, MigrationFailure, OpenFailure, Page,
@@ -105,7 +107,14 @@ impl Source {
             leases: vec![(LeaseId(7), 60)],
             changes: newest.iter().map(change).collect(),
             replaced: replaced.collect(),
+            partitions: PartitionMap::default(),
         }
+    }
+
+    /// The same, split before these names.
+    fn ending_split(&self, splits: &[&str]) -> Ending {
+        let keys: Vec<Key> = splits.iter().map(|name| key(name)).collect();
+        Ending { partitions: PartitionMap::split_at(&keys).unwrap(), ..self.ending() }
     }
 }
 
@@ -134,6 +143,17 @@ async fn copy_all(migration: &mut Migration, source: &Source) {
     assert_eq!(migration.state().watched, source.revision());
     let page = source.page(&Bytes::new(), usize::MAX);
     assert_eq!(migration.difference(&Bytes::new(), &page).await.unwrap(), None);
+}
+
+/// How many partitions have slots.
+async fn logs(engine: &MemoryEngine) -> usize {
+    let (snapshot, mut logs) = (engine.snapshot().await.unwrap(), 0);
+    for partition in (0..8).map(PartitionId) {
+        let span = space().log_span(partition, Slot(0));
+        let span = KeySpan { start: span.start, end: Some(span.end) };
+        logs += usize::from(snapshot.first(span, Direction::Forward, false).await.unwrap().is_some());
+    }
+    logs
 }
 
 /// A server on the new store serves what the source has, and tells what its newest revision did.
@@ -175,8 +195,12 @@ enum Action {
     Restart,
     /// The source has compacted what was not carried over yet.
     CopyAnew,
-    /// Everything was written but what makes it a store.
-    BreakOffAtTheEnd,
+    /// Everything was written, with these splits, but what makes it a store.
+    BreakOffAtTheEnd(Vec<&'static str>),
+}
+
+fn any_splits() -> impl Strategy<Value = Vec<&'static str>> {
+    proptest::sample::subsequence(NAMES.to_vec(), 0..4)
 }
 
 fn any_action() -> impl Strategy<Value = Action> {
@@ -187,7 +211,7 @@ fn any_action() -> impl Strategy<Value = Action> {
         4 => (1..4_usize).prop_map(Action::Changes),
         2 => Just(Action::Restart),
         1 => Just(Action::CopyAnew),
-        1 => Just(Action::BreakOffAtTheEnd),
+        1 => any_splits().prop_map(Action::BreakOffAtTheEnd),
     ]
 }
 
@@ -203,6 +227,7 @@ proptest! {
         before in proptest::collection::vec(
             proptest::collection::btree_map(0..NAMES.len(), proptest::option::of(any::<u8>()), 1..4), 0..12),
         actions in proptest::collection::vec(any_action(), 0..40),
+        splits in any_splits(),
     ) {
         runtime().block_on(async {
             let engine = Arc::new(MemoryEngine::new());
@@ -222,16 +247,17 @@ proptest! {
                         assert_eq!(*migration.state(), state);
                     }
                     Action::CopyAnew => migration.start(source.revision()).await.unwrap(),
-                    Action::BreakOffAtTheEnd => {
+                    Action::BreakOffAtTheEnd(splits) => {
                         copy_all(&mut migration, &source).await;
-                        drop(migration.end(source.ending()).await.unwrap());
+                        drop(migration.end(source.ending_split(&splits)).await.unwrap());
                         migration = open(&engine).await.unwrap();
                         assert!(!migration.state().is_ending);
                     }
                 }
             }
             copy_all(&mut migration, &source).await;
-            migration.end(source.ending()).await.unwrap().found().await.unwrap();
+            migration.end(source.ending_split(&splits)).await.unwrap().found().await.unwrap();
+            assert_eq!(logs(&engine).await, 2 + splits.len(), "with that of the system, and none of an earlier end");
             is_as_source(engine, &source).await;
         });
     }

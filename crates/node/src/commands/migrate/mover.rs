@@ -6,6 +6,7 @@ use std::time::Duration;
 use base::SystemRandom;
 use engine::Engine;
 use layout::KeySpace;
+use layout::map::PartitionMap;
 use model::Revision;
 use partition::{Arrival, Migration, Page};
 use tokio::time::MissedTickBehavior;
@@ -53,6 +54,7 @@ pub(super) struct Mover<'a> {
     pub(super) bar: Bar,
     pub(super) stop: Stop,
     pub(super) revision_limit: RevisionLimit,
+    pub(super) partitions: PartitionMap,
     arguments: &'a SourceArguments,
     engine: Arc<dyn Engine>,
     space: KeySpace,
@@ -138,6 +140,7 @@ impl<'a> Mover<'a> {
             bar,
             stop,
             revision_limit: founding.revision_limit,
+            partitions: founding.partitions.clone(),
             arguments,
             engine,
             space,

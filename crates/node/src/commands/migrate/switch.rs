@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::CommitError;
+use layout::map::PartitionMap;
 use model::{Change, ChangeKind, Key, LeaseId, Revision};
 use partition::{Arrival, Copied, Ending, ImportFailure, MigrationFailure, Page};
 
@@ -140,7 +141,11 @@ async fn end_when_still(mover: &mut Mover<'_>, mut equal: Equal) -> Result<Optio
 }
 
 /// What makes a store of the copy; none when the source is not any more what was compared. It may take a minute.
-async fn ending(source: &mut Source, equal: &Equal) -> Result<Option<Ending>, MigrateFailure> {
+async fn ending(
+    source: &mut Source,
+    equal: &Equal,
+    partitions: PartitionMap,
+) -> Result<Option<Ending>, MigrateFailure> {
     let revision = equal.revision;
     let leases = source.leases().await?;
     // The keys of a lease may go later than the lease.
@@ -149,12 +154,19 @@ async fn ending(source: &mut Source, equal: &Equal) -> Result<Option<Ending>, Mi
     }
     let Some((changes, replaced)) = changed(source, revision).await? else { return Ok(None) };
     let is_still = source.leases().await? == leases && source.head().await?.revision == revision;
-    Ok(is_still.then(|| Ending { revision, leases: leases.into_iter().collect(), changes, replaced }))
+    Ok(is_still.then(|| Ending {
+        revision,
+        leases: leases.into_iter().collect(),
+        changes,
+        replaced,
+        partitions,
+    }))
 }
 
 /// Makes a store of the copy; none when the source is not any more what was compared.
 async fn end(mover: &mut Mover<'_>, equal: &Equal) -> Result<Option<Moved>, MigrateFailure> {
-    let Some(ending) = mover.stop.or(ending(&mut mover.source, equal)).await? else { return Ok(None) };
+    let ending = ending(&mut mover.source, equal, mover.partitions.clone());
+    let Some(ending) = mover.stop.or(ending).await? else { return Ok(None) };
     if !mover.revision_limit.admits(ending.changes.iter().map(|change| &change.key)) {
         return Err(MigrateFailure::LargeRevision(ending.changes.len()));
     }

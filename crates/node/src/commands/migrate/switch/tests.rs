@@ -68,7 +68,7 @@ fn to_move(from: &str, dir: &Path) -> MigrateArguments {
 
 /// Where a store is founded, in memory instead of the directory.
 async fn in_memory(arguments: &MigrateArguments) -> Founding {
-    let mut founding = arguments.store.write().await.unwrap();
+    let mut founding = arguments.store.write(&arguments.splits).await.unwrap();
     founding.engine.close().await;
     founding.engine = Arc::new(MemoryEngine::new());
     founding
@@ -105,7 +105,8 @@ async fn a_switch_says_whether_there_is_a_store_whichever_batch_is_not_clearly_a
 async fn keys_that_have_outlived_their_leases_are_in_the_way_and_the_leases_are_named() {
     let temp = tempfile::tempdir().unwrap();
     let (old, new) = (temp.path().join("old"), temp.path().join("new"));
-    let founding = to_move("unused", &old).store.found().await.unwrap();
+    let of_old = to_move("unused", &old);
+    let founding = of_old.store.found(&of_old.splits).await.unwrap();
     let mut import = founding.import().await.unwrap();
     let two = Revision::new(2);
     // The first hangs on none.
