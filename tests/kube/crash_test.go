@@ -12,10 +12,11 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 	clientv1 "k8s.io/client-go/kubernetes/typed/core/v1"
+
+	"github.com/orlop/orlop/tests/kube/cluster"
 )
 
 const (
-	crashRounds  = 5
 	crashWriters = 8
 	// crashAfter is how many acknowledged changes a round collects before the store is killed.
 	crashAfter = 300
@@ -23,7 +24,16 @@ const (
 	shownErrors = 5
 )
 
-// crashOfTheStoreLosesNothing kills the store, or the server that leads it, amid writes, again and again, and starts it again on the same
+// crashes are who dies in each round, where the store is a fleet.
+var crashes = []cluster.Crash{
+	{Leader: true},
+	{Owner: true, StaysDown: true},
+	{Leader: true, StaysDown: true},
+	{Leader: true, Owner: true, StaysDown: true},
+	{Leader: true, Owner: true},
+}
+
+// crashOfTheStoreLosesNothing kills the store, or some of its servers, amid writes, again and again, and starts it again on the same
 // data. Nothing that was acknowledged is lost, and nobody else has to be restarted or to read all again.
 func crashOfTheStoreLosesNothing(s *suite) {
 	ns := s.namespace("crash")
@@ -37,7 +47,7 @@ func crashOfTheStoreLosesNothing(s *suite) {
 	s.seeInOrder(events, watch.Added)
 
 	var records []*record
-	for round := range crashRounds {
+	for round := range crashes {
 		records = append(records, s.crashOnce(ns, round)...)
 		s.Logf("round %d: %d objects so far", round, len(records))
 		if s.Failed() {
@@ -82,7 +92,7 @@ func (s *suite) crashOnce(ns string, round int) []*record {
 	})
 	killed.Store(true)
 	s.must(err)
-	s.must(s.Store.Kill(s.Context()))
+	s.must(s.Store.Kill(s.Context(), crashes[round]))
 	s.must(s.Store.Restart(s.Context()))
 	close(stop)
 	tasks.Wait()

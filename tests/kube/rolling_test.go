@@ -3,10 +3,14 @@ package kube_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 const (
@@ -32,12 +36,13 @@ func splitsFailNoRequest(s *suite) {
 	})
 }
 
-// failsNoRequest disturbs the store several times while a new namespace is written and watched.
+// failsNoRequest disturbs the store several times while a new namespace is written, read and watched.
 func (s *suite) failsNoRequest(namespace string, disturb func(round int) error) {
 	ns := s.namespace(namespace)
 	defer s.expectHistoryKept(s.observeHistory())
+	failedBefore := s.failedRequests()
 	watchers := s.startWatchers(ns)
-	maps := s.Client.CoreV1().ConfigMaps(ns)
+	objects := s.Client.CoreV1().ConfigMaps(ns)
 	var acknowledged atomic.Int64
 	stop := make(chan struct{})
 	written := make([][]*record, rollingWriters)
@@ -45,12 +50,17 @@ func (s *suite) failsNoRequest(namespace string, disturb func(round int) error) 
 	for writer := range rollingWriters {
 		tasks.Go(func() {
 			var err error
-			written[writer], err = writeUntil(s.Context(), maps, fmt.Sprintf("writer-%d", writer), stop, &acknowledged)
+			written[writer], err = writeUntil(s.Context(), objects, fmt.Sprintf("writer-%d", writer), stop, &acknowledged)
 			if err != nil {
 				s.Errorf("a write failed: %v", err)
 			}
 		})
 	}
+	tasks.Go(func() {
+		if err := s.readUntil(ns, stop); err != nil {
+			s.Errorf("a read failed: %v", err)
+		}
+	})
 	more := func() {
 		enough := acknowledged.Load() + rollingBefore
 		s.eventually("writes go on", func(context.Context) error {
@@ -67,7 +77,43 @@ func (s *suite) failsNoRequest(namespace string, disturb func(round int) error) 
 	}
 	close(stop)
 	tasks.Wait()
-	records := s.settleAll(maps, slices.Concat(written...))
+	records := s.settleAll(objects, slices.Concat(written...))
 	s.Logf("%d objects over %d rounds", len(records), rollingRounds)
 	watchers.expect(s, records)
+	for kind, count := range s.failedRequests() {
+		if count != failedBefore[kind] {
+			s.Errorf("kube-apiserver has failed %s requests of this kind, and before %q: %s", count, failedBefore[kind], kind)
+		}
+	}
+}
+
+// readUntil gets an object from the store, and lists others consistently, until that fails or it is told to stop.
+func (s *suite) readUntil(ns string, stop <-chan struct{}) error {
+	for {
+		select {
+		case <-stop:
+			return nil
+		default:
+		}
+		if _, err := s.Client.CoreV1().Namespaces().Get(s.Context(), ns, metav1.GetOptions{}); err != nil {
+			return err
+		}
+		if _, err := s.Client.CoreV1().ConfigMaps(ns).List(s.Context(), metav1.ListOptions{Limit: 10}); err != nil {
+			return err
+		}
+	}
+}
+
+// failedRequests is how many of each kind the apiserver has answered with an error of its own or "try later". That counts those of
+// controllers, the scheduler and nodes too, and those that client-go sends again without a word.
+func (s *suite) failedRequests() map[string]string {
+	s.Helper()
+	counts := s.metric("apiserver_request_total")
+	if len(counts) == 0 {
+		s.Error("kube-apiserver does not count its requests")
+	}
+	maps.DeleteFunc(counts, func(kind, _ string) bool {
+		return !strings.Contains(kind, `code="5`) && !strings.Contains(kind, `code="429"`)
+	})
+	return counts
 }

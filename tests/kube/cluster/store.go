@@ -196,16 +196,6 @@ func (s *Store) Restart(ctx context.Context) error {
 	return nil
 }
 
-// Kill ends the store as a power cut would (SIGKILL); of several members the one that leads.
-func (s *Store) Kill(ctx context.Context) error {
-	leader, err := s.leader(ctx)
-	if err != nil {
-		return err
-	}
-	leader.process.Kill()
-	return nil
-}
-
 // Roll stops and starts the members, one after the other, each when the one before it is ready again; the one
 // that leads last, so that all of them hand over to somebody who stays.
 func (s *Store) Roll(ctx context.Context, grace time.Duration) error {
@@ -237,7 +227,7 @@ func (s *Store) SplitAndMove(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	other := s.members[slices.IndexFunc(s.members, func(m *member) bool { return m != leader })]
+	other := s.beside(leader)
 	said, err := s.partition(ctx, "split", "--output", "json", key)
 	if err != nil {
 		return err
@@ -282,6 +272,11 @@ func (s *Store) leader(ctx context.Context) (*member, error) {
 		return errors.New("nobody leads")
 	})
 	return leader, err
+}
+
+// beside is another member than this one.
+func (s *Store) beside(one *member) *member {
+	return s.members[slices.IndexFunc(s.members, func(m *member) bool { return m != one })]
 }
 
 // leads asks the metric that etcd has for this.
