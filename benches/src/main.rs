@@ -1,8 +1,8 @@
 //! Measures stores that speak the etcd v3 API side by side: starts each of them fresh, lets clients work on it, and
 //! says what they saw and what the server cost. `cargo xtask bench` builds what it starts.
 //!
-//! It holds no opinion. Systems take their turns in one run on one machine, several rounds each, and what can be read
-//! from it are ratios (`docs/performance.md`).
+//! Systems take their turns in one run on one machine, several rounds each, and what can be read from it are ratios: those that Orlop is
+//! meant to reach are printed last (`docs/performance.md`).
 
 mod connection;
 mod cost;

@@ -1,7 +1,10 @@
 //! What a run has measured: as a file, and summed up over its rounds.
 
 mod against;
+mod goals;
 mod growth;
+#[cfg(test)]
+mod kept;
 mod plot;
 mod table;
 
@@ -13,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::connection::Error;
 pub(crate) use against::compare;
+pub(crate) use goals::goals;
 pub(crate) use growth::{Over, growth};
 pub(crate) use plot::plot;
 pub(crate) use table::table;
@@ -139,7 +143,7 @@ impl Measurement {
     }
 }
 
-fn firsts<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {
+fn firsts<T: PartialEq>(names: impl Iterator<Item = T>) -> Vec<T> {
     let mut seen = Vec::new();
     for name in names {
         if !seen.contains(&name) {
@@ -163,6 +167,13 @@ impl Spread {
         numbers.sort_by(f64::total_cmp);
         let median = *numbers.get(numbers.len().checked_sub(1)? / 2)?;
         Some(Spread { min: *numbers.first()?, median, max: *numbers.last()? })
+    }
+
+    /// The median, and behind it the least and the most where they differ, with so many digits behind the point.
+    pub(crate) fn text(&self, digits: usize) -> String {
+        let Spread { min, median, max } = self;
+        let spread = if min < max { format!(" ({min:.digits$}–{max:.digits$})") } else { String::new() };
+        format!("{median:.digits$}{spread}")
     }
 
     /// Whether no number of one is among those of the other.

@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::connection::Error;
 use crate::cost;
-use crate::result::{Measurement, Missing, Over, Results, compare, growth, plot, table};
+use crate::result::{Measurement, Missing, Over, Results, compare, goals, growth, plot, table};
 use crate::scenario::{self, Rows, Scale, Scenario, Stage};
 use crate::system::{Programs, System};
 
@@ -111,7 +111,7 @@ async fn measure(options: Options) -> Result<(), Error> {
         results.load_average.1 = cost::machine().0;
         files = write(&results, &options.dir)?;
     }
-    say(&table(&results))?;
+    say(&report(&results))?;
     if let Some(earlier) = earlier {
         say(&compare(&earlier, &results))?;
     }
@@ -131,10 +131,15 @@ async fn measure(options: Options) -> Result<(), Error> {
     }
 }
 
+/// The table of each row, and how far they are from the goals.
+fn report(results: &Results) -> String {
+    format!("{}\n{}", table(results), goals(results))
+}
+
 /// Writes the numbers, their tables and their plots. Answers the names of the files.
 fn write(results: &Results, dir: &Path) -> Result<Vec<&'static str>, Error> {
     results.write(&dir.join("result.json"))?;
-    std::fs::write(dir.join("result.md"), table(results))?;
+    std::fs::write(dir.join("result.md"), report(results))?;
     plot(results, &dir.join("result.svg"))?;
     let mut files = vec!["result.json", "result.md", "result.svg"];
     for (file, over) in [("sizes.svg", Over::Keys), ("partitions.svg", Over::Partitions)] {
@@ -269,7 +274,7 @@ mod tests {
 
     #[test]
     fn unless_systems_are_named_each_row_has_its_own() {
-        assert_eq!(measured("create/512b-300c", &[]), "floor orlop etcd kine tikv-1 tikv-2 tikv-3");
+        assert_eq!(measured("create/512b-300c", &[]), "floor orlop etcd kine tikv-1 tikv-2 tikv-3 tikv-4");
         assert_eq!(measured("start/killed", &[]), "orlop etcd");
         assert_eq!(measured("takeover/killed", &[]), "tikv-3");
         assert_eq!(measured("start/killed", &["--system=tikv-4"]), "tikv-4");

@@ -264,7 +264,7 @@ impl Scenario {
         use System::{Etcd, Floor, Kine, Orlop, Tikv};
         match (self.play, self.value_bytes) {
             (Play::Objects { clients: objects::MANY }, 512) => {
-                vec![Floor(0), Orlop(1), Etcd, Kine, Tikv(1), Tikv(2), Tikv(3)]
+                vec![Floor(0), Orlop(1), Etcd, Kine, Tikv(1), Tikv(2), Tikv(3), Tikv(4)]
             }
             (Play::Objects { clients: 1 }, 512) => vec![Floor(0), Orlop(1), Etcd, Kine],
             (Play::Objects { .. } | Play::NodeLeases, _) => vec![Floor(0), Orlop(1), Etcd],

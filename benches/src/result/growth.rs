@@ -3,7 +3,7 @@ use std::path::Path;
 
 use plotters::prelude::*;
 
-use super::plot::{COLOURS, bold};
+use super::plot::{bold, colour};
 use super::{Results, Spread};
 use crate::connection::Error;
 use crate::system::System;
@@ -90,11 +90,6 @@ pub(crate) fn growth(results: &Results, over: Over, path: &Path) -> Result<bool,
     }
     area.present()?;
     Ok(true)
-}
-
-fn colour(line: usize) -> RGBColor {
-    // The greys are for what stores nothing.
-    COLOURS.get(2 + line % (COLOURS.len() - 2)).copied().unwrap_or(BLACK)
 }
 
 fn panel<B: DrawingBackend>(

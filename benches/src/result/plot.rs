@@ -15,9 +15,9 @@ const LEFT: i32 = 150;
 /// What the bars leave free at their right, for their numbers.
 const RIGHT: i32 = 190;
 
-pub(super) const COLOURS: [RGBColor; 6] = [
-    RGBColor(0x9e, 0x9e, 0x9e),
-    RGBColor(0xc4, 0xc4, 0xc4),
+/// For what stores nothing.
+const GREY: RGBColor = RGBColor(0x9e, 0x9e, 0x9e);
+const COLOURS: [RGBColor; 4] = [
     RGBColor(0x1f, 0x6f, 0xb4),
     RGBColor(0xe0, 0x7b, 0x26),
     RGBColor(0x7a, 0x4f, 0x9e),
@@ -47,8 +47,8 @@ pub(crate) fn plot(results: &Results, path: &Path) -> Result<(), Error> {
         y += 18;
         let longest = bars.iter().map(|(_, spread)| spread.median).fold(f64::MIN_POSITIVE, f64::max);
         for (system, spread) in &bars {
-            let colour = systems.iter().position(|name| name == system).unwrap_or(0) % COLOURS.len();
-            let colour = COLOURS.get(colour).copied().unwrap_or(BLACK);
+            let mut stores = systems.iter().filter(|name| !name.starts_with("floor"));
+            let colour = stores.position(|name| name == system).map_or(GREY, colour);
             let length = f64::from(WIDTH as i32 - LEFT - RIGHT) * spread.median / longest;
             let end = LEFT + (length as i32).max(1);
             area.draw(&Rectangle::new([(LEFT, y), (end, y + BAR_HEIGHT as i32 - 3)], colour.filled()))?;
@@ -61,6 +61,11 @@ pub(crate) fn plot(results: &Results, path: &Path) -> Result<(), Error> {
     }
     area.present()?;
     Ok(())
+}
+
+/// The colour of the system or line with this number.
+pub(super) fn colour(number: usize) -> RGBColor {
+    COLOURS.get(number % COLOURS.len()).copied().unwrap_or(BLACK)
 }
 
 /// Text that stands out.

@@ -1,6 +1,6 @@
 use std::fmt::Write as _;
 
-use super::{Measurement, Results, Spread};
+use super::{Measurement, Results};
 
 /// The tables of a run, one for each row, with the median of the rounds and, of throughput, latency and CPU time, the least and
 /// the most. Markdown, so that it can be pasted.
@@ -72,12 +72,9 @@ fn more(results: &Results, row: &str, system: &str) -> String {
     let names =
         results.rounds(row, system).next().map(|first| first.extra.keys().cloned().collect::<Vec<_>>());
     let numbers = names.unwrap_or_default().into_iter().filter_map(|name| {
-        let Spread { min, median, max } =
-            results.spread(row, system, |measured| measured.extra.get(&name).copied())?;
+        let spread = results.spread(row, system, |measured| measured.extra.get(&name).copied())?;
         // Of a takeover tenths of a second would say nothing.
-        let digits = if max < 10.0 { 2 } else { 1 };
-        let spread = if min < max { format!(" ({min:.digits$}–{max:.digits$})") } else { String::new() };
-        Some(format!("{name} {median:.digits$}{spread}"))
+        Some(format!("{name} {}", spread.text(if spread.max < 10.0 { 2 } else { 1 })))
     });
     numbers.collect::<Vec<_>>().join(", ")
 }

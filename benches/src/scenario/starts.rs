@@ -39,6 +39,8 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     }
     give_back(stage).await?;
     stage.extra("start/clean", "disk MiB, given back", stage.running.disk_bytes().map_or(0.0, mib));
+    let live_bytes = keys * u64::try_from(PODS.key(0).len() + value_bytes)?;
+    stage.extra("start/clean", "keys and values MiB", mib(live_bytes));
     Ok(())
 }
 

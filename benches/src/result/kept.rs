@@ -1,0 +1,200 @@
+//! What the documents show of the run in `results/default.json`: its tables and plots are made here, and a test fails where one differs.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{Measurement, Over, Results, goals, growth, plot, table};
+
+/// The rows that are shown first, and what they are called there.
+const SINGLE: [(&str, &str); 10] = [
+    ("create/512b-300c", "create, 300 clients"),
+    ("update/512b-300c", "update"),
+    ("get/512b-300c", "get"),
+    ("delete/512b-300c", "delete"),
+    ("create/512b-1c", "create, 1 client"),
+    ("create/512b-16c", "create, 16 clients"),
+    ("create/512b-1000c", "create, 1,000 clients"),
+    ("create/2k-300c", "create of 2 KiB, 300 clients"),
+    ("create/10k-300c", "create of 10 KiB"),
+    ("node-lease/300c", "lease objects of 100,000 nodes, updated in turn"),
+];
+const SEVERAL: [(&str, &str); 12] = [
+    ("list/alone", "list in pages of 500"),
+    ("list/updates", "list under 2,000 updates/s"),
+    ("stream/alone", "RangeStream"),
+    ("stream/updates", "RangeStream under 2,000 updates/s"),
+    ("count/16c", "count of all pods, 16 clients"),
+    ("probe/16c", "probe for a consistent read, 16 clients"),
+    ("watch/1", "1 watcher"),
+    ("watch/10", "10 watchers"),
+    ("watch/100", "100 watchers"),
+    ("watch/updates-100", "100 watchers of updates, with the value before"),
+    ("watch/1000", "1,000 watchers"),
+    ("watch-start/1c", "a watch from an old revision"),
+];
+const IN_README: [(&str, &str); 5] = [
+    ("create/512b-300c", "creates a second, durable"),
+    ("update/512b-300c", "updates a second, durable"),
+    ("get/512b-300c", "reads a second"),
+    ("list/alone", "objects a second of a list in pages, 150,000 pods"),
+    ("stream/alone", "of the same list as one stream"),
+];
+
+const IN_WHY: [(&str, &str); 5] = [
+    (
+        "list/updates",
+        "**Lists.** CPU for each object of a list in pages of 500, while 2,000 updates a second are written",
+    ),
+    ("count/16c", "**Counts.** CPU for counting 150,000 pods"),
+    ("watch/1000", "**Watches.** CPU for each event, with 1,000 watchers of it"),
+    ("watch-start/1c", "**Catching up.** CPU for each event of a watch from an old revision"),
+    ("node-lease/300c", "**Leases of nodes.** CPU for an update, 100,000 objects in turn"),
+];
+const PAIR: [&str; 3] = ["", "Orlop", "etcd 3.7.3"];
+
+type Number = fn(&Measurement) -> Option<f64>;
+
+fn path(in_project: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(in_project)
+}
+
+fn kept() -> Results {
+    Results::read(&path("benches/results/default.json")).unwrap()
+}
+
+/// Writes anew each file that has another text than this, and fails then.
+fn have<const N: usize>(files: [(&str, String); N]) {
+    let mut stale = Vec::new();
+    for (file, text) in files {
+        if fs::read_to_string(path(file)).unwrap_or_default() != text {
+            fs::write(path(file), text).unwrap();
+            stale.push(file);
+        }
+    }
+    assert!(
+        stale.is_empty(),
+        "{stale:?} were not up to date. They were written anew: look at them, and at the text around."
+    );
+}
+
+/// The page with these tables: each stands behind a comment with its name, up to the next empty line.
+fn with_tables(file: &str, tables: &[(&str, String)]) -> String {
+    tables.iter().fold(fs::read_to_string(path(file)).unwrap(), |page, (name, table)| {
+        let mark = format!("<!-- {name}: made of benches/results/default.json by a test -->\n\n");
+        let (before, rest) = page.split_once(&mark).unwrap_or_else(|| panic!("{file} lacks {mark}"));
+        format!("{before}{mark}{table}\n{}", rest.split_once("\n\n").unwrap().1)
+    })
+}
+
+fn markdown(head: &[String], lines: impl Iterator<Item = Vec<String>>) -> String {
+    let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
+    let lines: String = lines.map(|cells| line(&cells)).collect();
+    format!("{}{}|\n{lines}", line(head), "|---".repeat(head.len()))
+}
+
+/// As 36,810.
+fn grouped(number: f64) -> String {
+    let number = number.round() as u64;
+    match number / 1000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands as f64), number % 1000),
+    }
+}
+
+impl Results {
+    fn cpu(&self, row: &str, system: &str) -> String {
+        self.spread(row, system, |it| it.server_cpu_us).map(|cpu| cpu.text(1)).unwrap_or_default()
+    }
+
+    fn rate(&self, row: &str, system: &str) -> String {
+        let rate = self.spread(row, system, |it| Some(it.throughput()));
+        rate.map(|rate| grouped(rate.median)).unwrap_or_default()
+    }
+
+    /// CPU time and rate of each system in each row.
+    fn side_by_side(&self, rows: &[(&str, &str)], systems: &[(&str, &str)]) -> String {
+        let head = systems.iter().flat_map(|(_, name)| [format!("{name}: CPU µs"), "a second".to_owned()]);
+        let line = |(row, name): &(&str, &str)| {
+            let cells =
+                systems.iter().flat_map(|(system, _)| [self.cpu(row, system), self.rate(row, system)]);
+            std::iter::once(name.to_string()).chain(cells).collect()
+        };
+        markdown(&std::iter::once(String::new()).chain(head).collect::<Vec<_>>(), rows.iter().map(line))
+    }
+
+    /// CPU time of each load by the number of keys.
+    fn by_size(&self) -> String {
+        let rows = self.rows();
+        let parts = || rows.iter().filter_map(|row| row.strip_prefix("size-")?.split_once('/'));
+        let (loads, sizes) = (super::firsts(parts().map(|it| it.0)), super::firsts(parts().map(|it| it.1)));
+        let line = |load: &&str| {
+            let cells = sizes.iter().map(|size| self.cpu(&format!("size-{load}/{size}"), "orlop"));
+            std::iter::once(load.to_string()).chain(cells).collect()
+        };
+        let head: Vec<_> = ["keys"].iter().chain(&sizes).map(ToString::to_string).collect();
+        markdown(&head, loads.iter().map(line))
+    }
+
+    /// A line with a number of Orlop and of etcd.
+    fn pair(&self, (row, name): (&str, &str), number: Number, text: fn(f64) -> String) -> Vec<String> {
+        let cell = |system| text(self.spread(row, system, number).unwrap().median);
+        vec![name.to_owned(), cell("orlop"), cell("etcd")]
+    }
+
+    fn start(&self) -> Vec<String> {
+        let row = ("start/clean", "start with 1,000,000 keys, one round");
+        self.pair(row, |it| Some(it.seconds), |seconds| format!("{seconds:.1} s"))
+    }
+
+    fn for_readme(&self) -> String {
+        let rates = IN_README.map(|row| self.pair(row, |it| Some(it.throughput()), grouped));
+        markdown(&PAIR.map(String::from), rates.into_iter().chain([self.start()]))
+    }
+
+    fn for_why(&self) -> String {
+        let micros = |us| if us < 100.0 { format!("{us:.1} µs") } else { format!("{} µs", grouped(us)) };
+        let cpu = IN_WHY.map(|row| self.pair(row, |it| it.server_cpu_us, micros));
+        let row = ("start/clean", "memory after that start");
+        let memory = self.pair(row, |it| it.rss_mib, |mib| format!("{} MiB", grouped(mib)));
+        markdown(&PAIR.map(String::from), cpu.into_iter().chain([self.start(), memory]))
+    }
+}
+
+#[test]
+fn the_tables_of_the_documents_are_those_of_the_run() {
+    let run = kept();
+    let stores = [("orlop", "Orlop"), ("etcd", "etcd")];
+    let fleets = [("tikv-1", "1 server"), ("tikv-2", "2"), ("tikv-3", "3"), ("tikv-4", "4")];
+    let tables = [
+        ("goals", goals(&run)),
+        ("objects", run.side_by_side(&SINGLE, &[("floor", "floor"), stores[0], stores[1], ("kine", "kine")])),
+        ("lists", run.side_by_side(&SEVERAL, &stores)),
+        ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
+        ("sizes", run.by_size()),
+    ];
+    let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench has printed it: medians, with the least and the most.\n";
+    have([
+        ("README.md", with_tables("README.md", &[("speed", run.for_readme())])),
+        ("docs/why.md", with_tables("docs/why.md", &[("speed", run.for_why())])),
+        ("docs/performance.md", with_tables("docs/performance.md", &tables)),
+        ("docs/bench-rows.md", format!("{all}{}", table(&run).replace("\n### ", "\n## "))),
+    ]);
+}
+
+#[test]
+fn the_plots_of_the_documents_are_those_of_the_run() {
+    let drawn = |draw: &dyn Fn(&Path)| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        draw(file.path());
+        fs::read_to_string(file.path()).unwrap()
+    };
+    let (run, mut few) = (kept(), kept());
+    // Beside the bars of kine nothing would be seen of the others.
+    let is_shown = |it: &Measurement| ["floor", "orlop", "etcd"].contains(&it.system.as_str());
+    few.measurements.retain(|it| is_shown(it) && IN_README.iter().any(|(row, _)| it.row == *row));
+    have([
+        ("docs/performance.svg", drawn(&|file| plot(&few, file).unwrap())),
+        ("docs/sizes.svg", drawn(&|file| assert!(growth(&run, Over::Keys, file).unwrap()))),
+        ("docs/partitions.svg", drawn(&|file| assert!(growth(&run, Over::Partitions, file).unwrap()))),
+    ]);
+}
