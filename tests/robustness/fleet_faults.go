@@ -61,10 +61,10 @@ func killTheLeaderAndAnOwner(r *run) {
 func stopTheLeader(longer time.Duration) func(*run) {
 	return func(r *run) {
 		leader, others := r.fleet.leader()
-		leader.Signal(syscall.SIGSTOP)
+		asleep := r.putToSleep(leader)
 		r.awaitHeir(others)
-		r.pause(longer + r.between(0, time.Second))
-		leader.Signal(syscall.SIGCONT)
+		r.pause(longer)
+		asleep.wakeUpToQuestions(others[0])
 	}
 }
 
@@ -72,11 +72,11 @@ func stopTheLeader(longer time.Duration) func(*run) {
 func stopAnOwner(longer time.Duration) func(*run) {
 	return func(r *run) {
 		leader, others := r.fleet.leader()
-		asleep := r.random.Intn(len(others))
-		others[asleep].Signal(syscall.SIGSTOP)
-		r.fleet.awaitOwners(leader, others[1-asleep])
-		r.pause(longer + r.between(0, time.Second))
-		others[asleep].Signal(syscall.SIGCONT)
+		chosen := r.random.Intn(len(others))
+		asleep := r.putToSleep(others[chosen])
+		r.fleet.awaitOwners(leader, others[1-chosen])
+		r.pause(longer)
+		asleep.wakeUpToQuestions(leader)
 	}
 }
 
