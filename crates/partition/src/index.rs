@@ -14,6 +14,7 @@ mod block;
 mod bounds;
 mod entries;
 mod entry;
+mod groups;
 mod heads;
 mod tags;
 
@@ -29,16 +30,18 @@ use bounds::Bounds;
 use entry::Entry;
 pub(crate) use entry::Replaced;
 use foldhash::fast::RandomState;
+use groups::Groups;
 use tags::Tagged;
 
 /// Keys of one partition in order, each with its newest version and its recent older ones.
 ///
 /// A sorted list of sorted blocks: a look-up is a binary search for the block and one of the key's hash there, a count adds up
-/// whole blocks, and an insertion moves a few bytes for each entry of one block.
+/// whole blocks and groups of them, and an insertion moves a few bytes for each entry of one block.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     blocks: Vec<Block>,
     bounds: Bounds,
+    groups: Groups,
     hasher: RandomState,
     live: usize,
 }
@@ -67,10 +70,7 @@ impl Index {
 
     /// How many keys of `range` exist as of `revision`.
     pub(crate) fn count(&self, range: &KeyRange, revision: Revision) -> usize {
-        if range.is_single() {
-            return self.entry(range.start()).and_then(|entry| entry.at(revision)).map_or(0, |_| 1);
-        }
-        self.counts(range, revision).map(|(_, count)| count).sum()
+        self.count_some(range, revision, usize::MAX).0
     }
 
     /// As [`Index::count`], of so much of `range` as takes about as long as to look at `keys_max` keys; and the rest of it.
@@ -81,41 +81,46 @@ impl Index {
         keys_max: usize,
     ) -> (usize, Option<KeyRange>) {
         if range.is_single() {
-            return (self.count(range, revision), None);
+            let found = self.entry(range.start()).and_then(|entry| entry.at(revision));
+            return (usize::from(found.is_some()), None);
         }
-        let (mut all, mut looked_at) = (0, 0);
-        for (block, count) in self.counts(range, revision) {
+        let (first, last) = self.ends_of(range);
+        let (mut all, mut looked_at, mut at) = (0, 0, first);
+        while let Some(block) = self.blocks.get(at).filter(|_| at <= last) {
             if looked_at > keys_max
                 && let Ok(first) = Key::new(Bytes::copy_from_slice(block.first_key()))
             {
                 return (all, range.starting_at(&first));
             }
-            all += count;
+            // Of those between the ends no key is looked at: each would have to be fetched from memory.
+            let (count, blocks) = match first < at && at < last {
+                true => self.groups.count(at..last, revision).unwrap_or_else(|| (block.count(revision), 1)),
+                false => (block.count_in(range, revision), 1),
+            };
             looked_at += if block.knows_count(revision) { 1 } else { block.len() };
+            (all, at) = (all + count, at + blocks);
         }
         (all, None)
     }
 
-    /// The blocks that may have keys of `range`, and how many of these exist as of `revision`.
-    fn counts(&self, range: &KeyRange, revision: Revision) -> impl Iterator<Item = (&Block, usize)> {
+    /// The first block that may have keys of `range`, and the last one; a place behind all where it has no end.
+    fn ends_of(&self, range: &KeyRange) -> (usize, usize) {
         let first = self.block_of(range.start());
-        let last = match range.end() {
-            RangeEnd::Single => first,
-            RangeEnd::Before(end) => self.block_of(end),
-            RangeEnd::Unbounded => self.blocks.len(),
-        };
-        // Of those between them no key is looked at: each would have to be fetched from memory.
-        (first..=last).zip(self.blocks_from(range.start())).map(move |(at, block)| {
-            let is_whole = first < at && at < last;
-            (block, if is_whole { block.count(revision) } else { block.count_in(range, revision) })
-        })
+        match range.end() {
+            RangeEnd::Single => (first, first),
+            RangeEnd::Before(end) => (first, self.block_of(end)),
+            RangeEnd::Unbounded => (first, self.blocks.len()),
+        }
     }
 
     /// At most `count_max` keys of `range` as of `revision`, from its first one on, with equally many between any two.
     pub(crate) fn sample(&self, range: &KeyRange, revision: Revision, count_max: usize) -> Vec<Bytes> {
         let step = self.count(range, revision).div_ceil(count_max.max(1)).max(1);
         let (mut sample, mut below) = (Vec::new(), 0);
-        for (block, count) in self.counts(range, revision) {
+        let (first, last) = self.ends_of(range);
+        for (at, block) in (first..=last).zip(self.blocks_from(range.start())) {
+            let is_whole = first < at && at < last;
+            let count = if is_whole { block.count(revision) } else { block.count_in(range, revision) };
             let skipped = sample.len() * step - below;
             if skipped < count {
                 sample.extend(
@@ -180,9 +185,11 @@ impl Index {
         let live_before = block.live();
         let replaced = block.apply(change, Tagged::new(change.key.as_slice(), &self.hasher).tag, into);
         self.live = self.live + block.live() - live_before;
+        self.groups.changed(at, block, live_before);
         if let Some(upper) = block.split_if_large() {
             self.bounds.split(at, upper.first_key());
             self.blocks.insert(at + 1, upper);
+            self.groups.remake_from(at, &self.blocks);
         }
         replaced
     }
@@ -208,7 +215,13 @@ impl Index {
         let live_before = block.live();
         edit(block, Tagged::new(key, &self.hasher));
         self.live = self.live + block.live() - live_before;
+        self.groups.changed(at, block, live_before);
+        let blocks_before = self.blocks.len();
         self.merge_if_small(at);
+        if self.blocks.len() < blocks_before {
+            // It may have gone into the one before it.
+            self.groups.remake_from(at.saturating_sub(1), &self.blocks);
+        }
     }
 
     /// Puts a block that has become small into its neighbour, so that deletions leave no trail of tiny blocks.
@@ -312,6 +325,7 @@ impl Loader {
         self.end_block();
         self.index.bounds =
             Bounds::new(self.index.blocks.iter().skip(1).map(|block| block.first_key().into()));
+        self.index.groups.remake_from(0, &self.index.blocks);
         self.index
     }
 }

@@ -8,7 +8,7 @@ use super::heads::{Heads, Sorted};
 use super::tags::Tagged;
 
 /// A block splits in halves when it grows beyond this. An insertion moves half of its heads on average
-/// (3 KiB), a count over n keys visits n/256 blocks or so: both stay within microseconds for millions of keys.
+/// (3 KiB), and a count may look at each key of the blocks at its ends: both stay within microseconds.
 const ENTRIES_MAX: usize = 512;
 /// How full blocks are when an index is loaded: with room, so that the first writes do not split all of them.
 pub(super) const ENTRIES_LOADED: usize = 448;
@@ -45,6 +45,10 @@ impl Block {
 
     pub(super) fn live(&self) -> usize {
         self.live
+    }
+
+    pub(super) fn newest(&self) -> Revision {
+        self.newest
     }
 
     pub(super) fn first_key(&self) -> &[u8] {
@@ -87,9 +91,11 @@ impl Block {
 
     /// As [`Block::count`], of the keys of `range`.
     pub(super) fn count_in(&self, range: &KeyRange, revision: Revision) -> usize {
-        match self.places_of(range).len() == self.len() {
-            true => self.count(revision),
-            false => self.keys_in(range, revision).count(),
+        match self.places_of(range).len() {
+            inside if inside == self.len() => self.count(revision),
+            // None of its entries is a deletion.
+            inside if self.knows_count(revision) && self.live == self.len() => inside,
+            _ => self.keys_in(range, revision).count(),
         }
     }
 

@@ -194,6 +194,46 @@ fn a_loaded_index_tells_what_was_loaded() {
     assert!(index.blocks.len() > 2);
 }
 
+/// Keys come and go in no order, so that blocks are split and joined in the middle of others.
+#[test]
+fn counts_are_right_while_blocks_come_and_go() {
+    const KEYS: u16 = 6000;
+    let (mut index, mut state, mut revision) = (Index::default(), BTreeMap::new(), Revision::FIRST);
+    for (delete, stride) in [(false, 2411), (true, 7)] {
+        let numbers: Vec<u16> =
+            (0..u32::from(KEYS)).map(|at| (at * stride % u32::from(KEYS)) as u16).collect();
+        for numbers in numbers.chunks(300) {
+            let (before, state_before) = (revision, state.clone());
+            let changes: Vec<Change> = (numbers.iter())
+                .map(|number| {
+                    revision = revision.next();
+                    change(&state, key(*number), delete, revision)
+                })
+                .collect();
+            for change in &changes {
+                index.apply(change);
+                step(&mut state, change);
+            }
+            assert_tells(&index, &state_before, before, (700, 5000));
+            changes.iter().for_each(|change| index.forget(change));
+            assert_tells(&index, &state, revision, (700, 5000));
+        }
+    }
+}
+
+#[test]
+fn a_count_takes_groups_of_blocks_at_once() {
+    let keys: std::collections::BTreeSet<Key> = (0..6000).map(key).collect();
+    let mut loader = Index::loader();
+    let ChangeKind::Put(meta) = change(&BTreeMap::new(), key(0), false, Revision::FIRST).kind else {
+        panic!()
+    };
+    keys.iter().for_each(|key| loader.add(key, meta));
+    let index = loader.finish();
+    let steps_max = index.blocks.len() / 2 + 1;
+    assert_eq!(index.count_some(&KeyRange::all(), Revision::FIRST, steps_max), (keys.len(), None));
+}
+
 #[test]
 fn blocks_that_empty_are_joined() {
     let mut state = BTreeMap::new();
