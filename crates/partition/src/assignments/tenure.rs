@@ -276,11 +276,12 @@ impl Assigned {
         let was_writing = !open.numbers.is_empty();
         // One that has given it back in order has left no lock on its next slot.
         let mut may_be_locked = was_writing || end != End::Released;
+        // One for all tries, which may go on for days: a term has only so many, and each takeover stays in the log for ever.
+        let epoch = self
+            .next_epoch(office)
+            .ok_or_else(|| failed("a partition has changed hands too often".to_owned()))?;
         let (taken, events) = loop {
-            let tried = match self.next_epoch(office) {
-                None => return Err(failed("a partition has changed hands too often".to_owned())),
-                Some(epoch) => self.take_over(office, epoch, may_be_locked).await,
-            };
+            let tried = self.take_over(office, open.slot, epoch, may_be_locked).await;
             may_be_locked = true;
             let events = match &tried {
                 // Revisions are all that it could have written with.
@@ -319,6 +320,7 @@ impl Assigned {
     async fn take_over(
         &self,
         office: &Office,
+        known: Slot,
         epoch: Epoch,
         may_be_locked: bool,
     ) -> Result<Taken, OpenFailure> {
@@ -327,7 +329,7 @@ impl Assigned {
             // What an owner that died has left on the next slot would be waited for.
             opening.settle_log(partition).await?;
         }
-        opening.take_over(partition, opening.owner(), epoch).await
+        opening.take_over(partition, known, epoch).await
     }
 
     fn pen(&self, office: &Office, taken: &Taken) -> LogWriter {

@@ -273,7 +273,7 @@ impl Candidate {
         term: Epoch,
     ) -> Result<(PartitionId, Taken), OpenFailure> {
         let epoch = Epoch::in_term(term, 0).ok_or(OpenFailure::Contended(partition.0))?;
-        let take_over = || self.opening.take_over(partition, self.opening.owner, epoch);
+        let take_over = || self.opening.take_over(partition, Slot(0), epoch);
         Ok((partition, self.opening.patiently(take_over).await?))
     }
 

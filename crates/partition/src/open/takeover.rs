@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base::{PlantedBug, is_planted};
 use engine::{Batch, BatchClass, CommitError, ReadError};
-use layout::log::{Body, Epoch, Incarnation, LogRecord, PartitionId, Slot};
+use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use model::Revision;
 use tokio::sync::oneshot;
 use tracing::{debug, info};
@@ -93,7 +93,7 @@ impl Opening {
             };
             let epoch = Epoch(before.epoch.0 + 1);
             let begun = self.leadership.begin_record().await.map_err(ReadFailure::from)?;
-            let taken = self.try_take_over(PartitionId::SYSTEM, (last, before), (self.owner, epoch)).await?;
+            let taken = self.try_take_over(PartitionId::SYSTEM, (last, before), epoch).await?;
             if let Some(taken) = taken {
                 self.leadership.extend(begun).await;
                 return Ok(taken);
@@ -309,23 +309,23 @@ impl Opening {
     }
 
     /// Takes a partition over at `epoch`, unless somebody with this or a later one was there: then a later leader has
-    /// been elected.
+    /// been elected. Its log has reached `known`. Done again at the same epoch it writes nothing more.
     pub(crate) async fn take_over(
         &self,
         partition: PartitionId,
-        owner: Incarnation,
+        known: Slot,
         epoch: Epoch,
     ) -> Result<Taken, OpenFailure> {
         for _ in 0..TAKEOVERS_MAX {
-            let (last, before) = self.newest(partition, Slot(0)).await?;
-            if before.body == Body::Takeover && (before.owner, before.epoch) == (owner, epoch) {
+            let (last, before) = self.newest(partition, known).await?;
+            if before.body == Body::Takeover && (before.owner, before.epoch) == (self.owner, epoch) {
                 // Of a try before, which could not be looked at.
                 return Ok(Taken { slot: last, record: before });
             }
             if before.epoch >= epoch && !is_planted(PlantedBug::EpochIgnored) {
                 return Err(OpenFailure::Contended(partition.0));
             }
-            if let Some(taken) = self.try_take_over(partition, (last, before), (owner, epoch)).await? {
+            if let Some(taken) = self.try_take_over(partition, (last, before), epoch).await? {
                 return Ok(taken);
             }
         }
@@ -344,7 +344,7 @@ impl Opening {
         if last != slot || before.epoch >= epoch {
             return Err(OpenFailure::Contended(partition.0));
         }
-        let taken = self.try_take_over(partition, (last, before), (self.owner, epoch)).await?;
+        let taken = self.try_take_over(partition, (last, before), epoch).await?;
         taken.ok_or(OpenFailure::Contended(partition.0))
     }
 
@@ -354,9 +354,9 @@ impl Opening {
         &self,
         partition: PartitionId,
         (last, before): (Slot, LogRecord),
-        (owner, epoch): (Incarnation, Epoch),
+        epoch: Epoch,
     ) -> Result<Option<Taken>, OpenFailure> {
-        let slot = last.next();
+        let (slot, owner) = (last.next(), self.owner);
         let record = LogRecord { epoch, owner, batch: 0, revision: before.revision, body: Body::Takeover };
         let key = self.settings.space.log_key(partition, slot);
         let mut batch = Batch { class: BatchClass::Reclaim, ..Batch::new() };

@@ -351,6 +351,22 @@ async fn a_partition_that_cannot_be_taken_back_holds_up_no_other_one_for_long() 
 }
 
 #[tokio::test]
+async fn however_often_it_is_tried_a_partition_is_taken_back_at_the_next_epoch() {
+    let clock = Arc::<ManualClock>::default();
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let leader = Store::open(world(engine.clone(), clock.clone(), 1), retentive()).await.unwrap();
+    let mut epochs = Vec::new();
+    for _ in 0..2 {
+        let lent = over_a_line(leader.assignments(), Incarnation(7), async |tenure, _, _| {
+            epochs.push(tenure.epoch);
+            engine.script_commits([CommitFault::NoSpace; 5]);
+        });
+        within(&clock, Duration::from_secs(60), lent).await;
+    }
+    assert_eq!(epochs[1].0, epochs[0].0 + 2, "one to take it back, and one to give it away");
+}
+
+#[tokio::test]
 async fn an_owner_without_keys_of_a_lease_hears_nothing_of_its_end() {
     let leader = leader_on(Arc::default()).await;
     leader.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
