@@ -4,6 +4,7 @@ mod codec;
 mod messages;
 mod signpost;
 
+use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -258,10 +259,20 @@ impl Pd {
 /// What connections are made with, from the files as they are now: `tikv-client` keeps what it has read, but for the key, which it
 /// reads each time. Renewed files would not fit together.
 fn security(tls: &Option<Tls>) -> Result<SecurityManager, String> {
-    match tls {
-        Some(tls) => SecurityManager::load(&tls.ca_file, &tls.cert_file, &tls.key_file)
-            .map_err(|error| error.to_string()),
-        None => Ok(SecurityManager::default()),
+    let Some(Tls { ca_file, cert_file, key_file }) = tls else { return Ok(SecurityManager::default()) };
+    // As it was checked: the file may be emptied at any moment, to be written anew.
+    let authorities = signpost::piped(authorities(ca_file)?).map_err(|error| error.to_string())?;
+    SecurityManager::load(signpost::path_of(&authorities), cert_file, key_file)
+        .map_err(|error| error.to_string())
+}
+
+/// What the file of authorities holds. Given an empty one, `tikv-client` would connect in the clear.
+fn authorities(file: &Path) -> Result<Vec<u8>, String> {
+    match std::fs::read(file) {
+        Ok(pem) if pem.is_empty() => {
+            Err(format!("{}: it is empty: expected certificates, PEM", file.display()))
+        }
+        read => read.map_err(|error| format!("{}: {error}", file.display())),
     }
 }
 

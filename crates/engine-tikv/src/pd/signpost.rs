@@ -45,10 +45,8 @@ pub(super) async fn connect(
         let own = rcgen::generate_simple_self_signed([address.ip().to_string()])?;
         let identity = Identity::from_pem(own.cert.pem(), own.signing_key.serialize_pem());
         server = server.tls_config(ServerTlsConfig::new().identity(identity))?;
-        let given = std::fs::read(ca_file).map_err(|error| format!("{}: {error}", ca_file.display()))?;
-        authorities = piped([own.cert.pem().into_bytes(), given].concat())?;
-        settings =
-            settings.with_security(format!("/dev/fd/{}", authorities.as_raw_fd()), cert_file, key_file);
+        authorities = piped([own.cert.pem().into_bytes(), super::authorities(ca_file)?].concat())?;
+        settings = settings.with_security(path_of(&authorities), cert_file, key_file);
     }
     let incoming = TcpIncoming::from_listener(listener, true, None)?;
     tokio::select! {
@@ -63,11 +61,15 @@ pub(super) async fn connect(
 }
 
 /// Bytes that can be read once under a path: the client takes certificates from files alone, and a server may have nowhere to write.
-fn piped(bytes: Vec<u8>) -> std::io::Result<PipeReader> {
+pub(super) fn piped(bytes: Vec<u8>) -> std::io::Result<PipeReader> {
     let (reader, mut writer) = std::io::pipe()?;
     // They may be more than a pipe holds. It ends with the reader at the latest.
     thread::Builder::new().name("tikv-authorities".to_owned()).spawn(move || writer.write_all(&bytes))?;
     Ok(reader)
+}
+
+pub(super) fn path_of(pipe: &PipeReader) -> String {
+    format!("/dev/fd/{}", pipe.as_raw_fd())
 }
 
 /// Takes every call of PD for `GetMembers`: the client makes no other here.

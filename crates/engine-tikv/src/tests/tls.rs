@@ -61,3 +61,17 @@ async fn a_file_that_cannot_be_read_is_named_and_not_waited_for() {
         other => panic!("{other}"),
     }
 }
+
+/// Whoever answers in the clear in place of PD must not be believed.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_file_of_authorities_does_not_turn_tls_off() {
+    let (dir, in_the_clear) = (tempfile::tempdir().unwrap(), Cluster::start());
+    let tls = files(dir.path());
+    for file in [&tls.ca_file, &tls.cert_file, &tls.key_file] {
+        std::fs::write(file, "").unwrap();
+    }
+    match TikvEngine::connect(Config { tls: Some(tls), ..in_the_clear.config() }).await.err().unwrap() {
+        ConnectError::Config(ConfigError::Tls(why)) => assert!(why.contains("ca.pem: it is empty"), "{why}"),
+        other => panic!("{other}"),
+    }
+}
