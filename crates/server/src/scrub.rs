@@ -26,6 +26,12 @@ const PART_BYTES_MIN: u64 = 64 << 10;
 const PASS_TIME_MIN: Duration = Duration::from_secs(60);
 /// How long to wait after the engine did not answer.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// A part that takes longer was more work than its bytes say: TiKV passes over deleted records, of which it tells nothing.
+const SLOW_PART: Duration = Duration::from_secs(2);
+/// Behind such a part the engine is left alone for so many times as long.
+const REST_PER_SLOW_PART: u32 = 10;
+/// And no longer than this: the process may have slept meanwhile.
+const REST_TIME_MAX: Duration = Duration::from_secs(600);
 /// Of so many problems it is remembered that they were logged; further ones are only counted.
 const PROBLEMS_LOGGED_MAX: usize = 256;
 
@@ -163,11 +169,18 @@ impl Scrubber {
                     clock.now() + RETRY_AFTER
                 }
             };
+            let next = next.max(rested_at(begun, clock.now()));
             if shutdown.or(clock.sleep_until(next)).await.is_err() {
                 return Ok(());
             }
         }
     }
+}
+
+/// When the engine has had its rest from a part that took from `begun` to `ended`.
+fn rested_at(begun: Duration, ended: Duration) -> Duration {
+    let took = ended.saturating_sub(begun);
+    if took > SLOW_PART { ended + (took * REST_PER_SLOW_PART).min(REST_TIME_MAX) } else { ended }
 }
 
 /// How long so many bytes may take.
@@ -178,6 +191,7 @@ pub(crate) fn time_for(bytes: u64, bytes_per_sec: u64) -> Duration {
 #[cfg(test)]
 mod tests {
     use base::{ManualClock, Supervisor, TaskKind};
+    use engine::fault::{Delay, FaultEngine, ReadFault};
     use engine::{Batch, MemoryEngine};
     use partition::{Settings, Store, World};
     use prometheus_client::registry::Registry;
@@ -206,7 +220,7 @@ mod tests {
         (engine, supervisor, store)
     }
 
-    fn scrubber(engine: Arc<MemoryEngine>) -> (Scrubber, Arc<ScrubMetrics>) {
+    fn scrubber(engine: Arc<dyn Engine>) -> (Scrubber, Arc<ScrubMetrics>) {
         let metrics = Arc::new(ScrubMetrics::new(&mut Registry::default()));
         (Scrubber::new(engine, KeySpace::new("").unwrap(), metrics.clone()), metrics)
     }
@@ -242,6 +256,35 @@ mod tests {
         assert_eq!(metrics.problems.get(), 0);
     }
 
+    /// With a runtime of one thread, whoever yields lets the task come as far as it can.
+    async fn settle() {
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn an_engine_that_was_slow_with_a_part_is_left_alone_for_ten_times_as_long() {
+        let (engine, _supervisor, _store) = store(3).await;
+        let (clock, supervisor) = (ManualClock::default(), Supervisor::default());
+        let moved = clock.clone();
+        let delay: Delay = Arc::new(move |time| {
+            moved.advance(time);
+            Box::pin(async {})
+        });
+        let engine = Arc::new(FaultEngine::with_delay(engine, delay));
+        engine.script_reads([ReadFault::Delay(Duration::from_secs(3))]);
+        let (scrubber, metrics) = scrubber(engine);
+        let stop = (watch::channel(true).1, supervisor.shutdown().clone());
+        supervisor.spawn("scrub", TaskKind::Essential, scrubber.run(u64::MAX, Arc::new(clock.clone()), stop));
+        for second in 0..40 {
+            settle().await;
+            assert!(second >= 30 || metrics.passes.get() == 0, "second {second}");
+            clock.advance(Duration::from_secs(1));
+        }
+        assert_eq!(metrics.passes.get(), 1);
+    }
+
     #[tokio::test]
     async fn no_more_is_read_than_the_rate_allows_and_only_while_the_process_leads() {
         let (engine, _supervisor, _store) = store(5000).await;
@@ -255,12 +298,6 @@ mod tests {
             TaskKind::Essential,
             scrubber.run(bytes_per_sec, Arc::new(clock.clone()), stop),
         );
-        // With a runtime of one thread, whoever yields lets the task come as far as it can.
-        let settle = || async {
-            for _ in 0..100 {
-                tokio::task::yield_now().await;
-            }
-        };
         clock.advance(Duration::from_secs(1000));
         settle().await;
         assert_eq!(metrics.bytes.get(), 0, "another process leads");
