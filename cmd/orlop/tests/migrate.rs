@@ -87,6 +87,7 @@ fn a_command_line_that_cannot_be_meant_is_refused() {
         (&["migrate"][..], "--from"),
         (&["migrate", "--from=a", "--fence"], "--switch"),
         (&["migrate", "--from=a", "--dry-run", "--switch"], "--switch"),
+        (&["migrate", "--from=a", "--initial-partition-splits=none"], "--switch"),
         (&["migrate", "--from=a", "--from-cert=b"], "--from-key"),
         (&["migrate", "--from=a", "--engine=tikv"], "--pd-endpoints"),
         (&["migrate", "--from=a", "--initial-partition-splits=b,a"], "must ascend"),

@@ -67,6 +67,8 @@ Exit codes: 0 switched; or, without --switch, stopped when everything was copied
 
 /// The arguments of `orlop migrate`.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
+// The run that switches makes the partitions, and knows nothing of what an earlier one was told.
+#[command(mut_arg("initial_partition_splits", |splits| splits.requires("switch")))]
 pub struct MigrateArguments {
     #[command(flatten)]
     from: SourceArguments,

@@ -125,10 +125,11 @@ impl<'a> Mover<'a> {
         (arguments, place): (&'a SourceArguments, &'a str),
         mut source: Source,
         founding: &Founding,
-        stop: Stop,
+        mut stop: Stop,
     ) -> Result<Mover<'a>, MigrateFailure> {
         let (engine, space) = (founding.engine.clone(), founding.space.clone());
-        let (newest, keys_there) = (source.head().await?, source.count().await?);
+        let (newest, keys_there) =
+            stop.or(async { Ok((source.head().await?, source.count().await?)) }).await?;
         let opened = Migration::open(engine.clone(), &SystemRandom, space.clone(), newest.cluster_id).await;
         let migration = opened.map_err(MigrateFailure::of_target(place))?;
         founding.begun()?;

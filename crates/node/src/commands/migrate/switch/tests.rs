@@ -221,9 +221,12 @@ async fn a_run_that_is_stopped_does_not_wait_for_the_source() {
     let temp = tempfile::tempdir().unwrap();
     let (from, running) = serve(["--engine=memory", "--name=a"]).await;
     let arguments = to_move(&from, temp.path());
-    let mut mover = open(&in_memory(&arguments).await, &arguments).await.unwrap();
+    let founding = in_memory(&arguments).await;
+    let mut mover = open(&founding, &arguments).await.unwrap();
     mover.stop.ask();
     // An answer of the source takes more than one poll.
     assert!(matches!(mover.run(Until::Stopped).now_or_never(), Some(Ok(Ended::Stopped))));
+    let opening = Mover::open((&arguments.from, "here"), mover.source, &founding, mover.stop);
+    assert!(matches!(opening.now_or_never(), Some(Err(MigrateFailure::Stopped))));
     running.drain().await.unwrap();
 }
