@@ -41,6 +41,7 @@ impl Credentials {
         };
         if let Some(connector) = &connector {
             connector.prepare().await?;
+            connector.follow(clock.clone(), supervisor);
         }
         let permissions = match &config.client_permissions_file {
             Some(file) => Some(Permissions::open(file.clone(), clock.clone(), supervisor).await?),
@@ -53,6 +54,9 @@ impl Credentials {
     pub(crate) async fn follow_again(self, clock: &Arc<dyn Clock>, supervisor: &Supervisor) -> Credentials {
         for tls in [&self.tls, &self.peer_tls].into_iter().flatten() {
             tls.follow_again(supervisor).await;
+        }
+        if let Some(connector) = &self.connector {
+            connector.follow(clock.clone(), supervisor);
         }
         if let Some(permissions) = &self.permissions {
             permissions.follow_again(clock.clone(), supervisor).await;

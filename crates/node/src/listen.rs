@@ -52,11 +52,6 @@ impl Sockets {
         Ok(Sockets(sockets))
     }
 
-    /// Those that need no certificate.
-    pub(crate) fn in_the_clear(&self) -> Sockets {
-        Sockets(self.0.iter().filter(|(url, ..)| !url.is_tls).cloned().collect())
-    }
-
     /// How connections are served; with TLS to clients, or to other servers, on those URLs that want it, which without it
     /// are not allowed.
     pub(crate) fn listeners(

@@ -125,7 +125,7 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
         };
         warn!(error = %failure, ?pause, "this server comes back as one that does not lead");
         tokio::select! {
-            () = alive_for(pause, "it is about to come back", &sockets, world) => {}
+            () = alive_for(pause, "it is about to come back", &sockets, &comeback, world) => {}
             signal = signals.next() => return stop_early(signal),
         }
     }
@@ -142,16 +142,23 @@ async fn build(
         match App::build_on(sockets, config, world.clone(), comeback.past()).await {
             Err(error @ StartError::Engine(_)) if !comeback.is_first() => {
                 warn!(%error, "this server cannot come back yet");
-                alive_for(READ_AGAIN_AFTER, "its files cannot be used", sockets, world).await;
+                alive_for(READ_AGAIN_AFTER, "its files cannot be used", sockets, comeback, world).await;
             }
             built => return built,
         }
     }
 }
 
-/// Waits. Meanwhile probes are answered where that needs no certificate, so that nobody restarts the server.
-async fn alive_for(pause: Duration, why: &'static str, sockets: &Sockets, world: &World) {
-    let listeners = sockets.in_the_clear().listeners(None, None);
+/// Waits. Meanwhile probes are answered, so that nobody restarts the server.
+async fn alive_for(
+    pause: Duration,
+    why: &'static str,
+    sockets: &Sockets,
+    comeback: &Comeback,
+    world: &World,
+) {
+    let (tls, peer_tls) = comeback.past().credentials.map_or((None, None), |last| (last.tls, last.peer_tls));
+    let listeners = sockets.listeners(tls.as_ref(), peer_tls.as_ref());
     let pause = world.clock.sleep_until(world.clock.now() + pause);
     while_waiting(&open_to_clients(&listeners), why, pause).await;
 }
@@ -185,8 +192,10 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use base::Clock;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
     use tokio::net::TcpStream;
+    use tokio_rustls::TlsConnector;
+    use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
     use super::*;
     use crate::config::{Command, EngineKind, Source, read};
@@ -208,6 +217,13 @@ mod tests {
         }
     }
 
+    async fn assert_lives(mut probe: impl AsyncRead + AsyncWrite + Unpin) {
+        probe.write_all(b"GET /livez HTTP/1.1\r\n\r\n").await.unwrap();
+        let mut answer = [0; 15];
+        probe.read_exact(&mut answer).await.unwrap();
+        assert_eq!(&answer, b"HTTP/1.1 200 OK");
+    }
+
     /// Who sleeps first wakes up when a probe has been answered, and somebody has removed the file.
     struct Removing {
         probed: SocketAddr,
@@ -225,11 +241,7 @@ mod tests {
                 return Box::pin(pending());
             }
             Box::pin(async {
-                let mut probe = TcpStream::connect(self.probed).await.unwrap();
-                probe.write_all(b"GET /livez HTTP/1.1\r\n\r\n").await.unwrap();
-                let mut answer = [0; 15];
-                probe.read_exact(&mut answer).await.unwrap();
-                assert_eq!(&answer, b"HTTP/1.1 200 OK");
+                assert_lives(TcpStream::connect(self.probed).await.unwrap()).await;
                 fs::remove_file(&self.file).unwrap();
             })
         }
@@ -251,6 +263,36 @@ mod tests {
         let refused = build(&sockets, &config, &world, &Comeback::new(&config)).await.err().unwrap();
         assert!(matches!(refused, StartError::Permissions(_)), "{refused}");
         build(&sockets, &config, &world, &comeback).await.unwrap().start().drain().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn probes_are_answered_by_tls_until_it_comes_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let file = dir.path().join("server.pem");
+        fs::write(&file, own.cert.pem() + &own.signing_key.serialize_pem()).unwrap();
+        let Ok(Command::Serve(mut config)) = read(&InMemory) else { panic!() };
+        (config.client_tls.cert_file, config.client_tls.key_file) = (Some(file.clone()), Some(file));
+        config.listen_client_urls.iter_mut().for_each(|url| url.is_tls = true);
+        let (sockets, world) = (Sockets::bind(&config).await.unwrap(), World::default());
+        let mut comeback = Comeback::new(&config);
+        let app = build(&sockets, &config, &world, &comeback).await.unwrap();
+        let address = app.listen_urls().next().unwrap().address;
+        comeback.remember(&app);
+        app.start().drain().await.unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(own.cert.der().clone()).unwrap();
+        let client = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let probe = async {
+            let stream = TcpStream::connect(address).await.unwrap();
+            let probe = TlsConnector::from(Arc::new(client)).connect(address.ip().into(), stream).await;
+            assert_lives(probe.unwrap()).await;
+        };
+        tokio::select! {
+            () = probe => {}
+            // A backstop.
+            () = alive_for(Duration::from_secs(60), "", &sockets, &comeback, &world) => panic!("no answer"),
+        }
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use base::{Clock, Supervisor};
 use fleet::{Secure, Stream};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
@@ -10,27 +11,33 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 
 use super::files::{TlsError, certificates, private_key, roots};
-use crate::files::blocking;
+use crate::files::{Followed, Stamps, blocking, follow, look, stamps};
 
 /// Makes connections to other servers secure, and shows them this one's certificate.
 ///
-/// The files are read for each connection, which are few: whatever they hold is used from the next one on. While they cannot be
-/// used, what they held for the last one is. Clones share that.
+/// Whatever the files hold is used from the next connection on. While they cannot be used, what they held last is, though
+/// no connection was made with it. Clones share that.
 #[derive(Clone, Debug)]
-pub struct TlsConnector {
+pub struct TlsConnector(Arc<Current>);
+
+#[derive(Debug)]
+struct Current {
     /// This server's certificate and those between it and the root, PEM, its own first. It has to be good for a client.
     cert_file: PathBuf,
     /// The private key of the certificate, PEM.
     key_file: PathBuf,
     /// The certificates of the authorities whose servers are believed, PEM.
     trusted_ca_file: PathBuf,
-    last: Arc<Mutex<Option<Arc<ClientConfig>>>>,
+    seen: Mutex<Stamps>,
+    /// What the files held when they could be used last.
+    config: Mutex<Option<Arc<ClientConfig>>>,
 }
 
 impl TlsConnector {
     /// Reads nothing yet.
     pub fn new(cert_file: PathBuf, key_file: PathBuf, trusted_ca_file: PathBuf) -> TlsConnector {
-        TlsConnector { cert_file, key_file, trusted_ca_file, last: Arc::default() }
+        let (seen, config) = (Mutex::new(stamps(&[])), Mutex::default());
+        TlsConnector(Arc::new(Current { cert_file, key_file, trusted_ca_file, seen, config }))
     }
 
     /// Reads the files, so that there is something to go on with. Fails when they cannot be used, and never could.
@@ -38,15 +45,42 @@ impl TlsConnector {
         self.config().await.map(drop)
     }
 
+    /// Has a task of `supervisor` read the files again within a second of a change. Connections are too rare for that: the
+    /// certificate of the last one may have expired long ago.
+    pub fn follow(&self, clock: Arc<dyn Clock>, supervisor: &Supervisor) {
+        follow(self.0.clone(), clock, supervisor);
+    }
+
     async fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let files = self.clone();
-        let read = blocking(move || files.read()).await;
-        let mut last = self.last.lock();
-        match read {
-            Ok(config) => Ok(last.insert(Arc::new(config)).clone()),
-            // The acceptor of the same files has warned.
-            Err(error) => last.clone().ok_or(error),
+        look(&self.0).await;
+        if let Some(config) = self.0.config.lock().clone() {
+            return Ok(config);
         }
+        // To say why not.
+        let current = self.0.clone();
+        blocking(move || current.renew()).await
+    }
+}
+
+impl Followed for Current {
+    fn files(&self) -> Vec<PathBuf> {
+        [&self.cert_file, &self.key_file, &self.trusted_ca_file].map(Clone::clone).into()
+    }
+
+    fn seen(&self) -> &Mutex<Stamps> {
+        &self.seen
+    }
+
+    fn read_again(&self) {
+        // The acceptor of the same files warns.
+        let _ = self.renew();
+    }
+}
+
+impl Current {
+    fn renew(&self) -> Result<Arc<ClientConfig>, TlsError> {
+        let config = Arc::new(self.read()?);
+        Ok(self.config.lock().insert(config).clone())
     }
 
     fn read(&self) -> Result<ClientConfig, TlsError> {
@@ -70,5 +104,38 @@ impl Secure for TlsConnector {
         let connector = tokio_rustls::TlsConnector::from(config);
         let secured = connector.connect(name, stream).await.map_err(|error| format!("TLS: {error}"))?;
         Ok(Box::new(secured))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use base::ManualClock;
+
+    use super::*;
+    use crate::files::LOOK_INTERVAL;
+
+    #[tokio::test]
+    async fn what_was_right_last_is_used_though_no_connection_was_made_with_it() {
+        let dir = tempfile::tempdir().unwrap();
+        // Key, certificate and authority in one.
+        let file = dir.path().join("all.pem");
+        let renew = || {
+            let own = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+            fs::write(&file, own.cert.pem() + &own.signing_key.serialize_pem()).unwrap();
+        };
+        renew();
+        let (clock, supervisor) = (ManualClock::default(), Supervisor::default());
+        let connector = TlsConnector::new(file.clone(), file.clone(), file.clone());
+        let first = connector.config().await.unwrap();
+        connector.follow(Arc::new(clock.clone()), &supervisor);
+        renew();
+        while connector.0.config.lock().as_ref().is_some_and(|now| Arc::ptr_eq(now, &first)) {
+            clock.advance(LOOK_INTERVAL);
+            tokio::task::yield_now().await;
+        }
+        fs::write(&file, "a mistake").unwrap();
+        assert!(!Arc::ptr_eq(&connector.config().await.unwrap(), &first));
     }
 }
