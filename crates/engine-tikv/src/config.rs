@@ -57,6 +57,9 @@ pub enum ConfigError {
     /// One was named twice.
     #[error("the PD endpoint {0} is given twice")]
     EndpointTwice(String),
+    /// `tikv-client` 0.4 takes the brackets for a part of the name that the certificate has to have.
+    #[error("TLS to an IPv6 address does not work, as to the PD endpoint {0}: give PD and TiKV host names")]
+    TlsToIpv6(String),
     /// Two of them are no members of the same PD.
     #[error("the PD endpoints {0} and {1} belong to different clusters: name the members of one")]
     SeveralClusters(String, String),
@@ -97,6 +100,10 @@ impl Config {
                 return Err(ConfigError::EndpointTwice(endpoint.clone()));
             }
         }
+        let ipv6 = self.pd_endpoints.iter().find(|endpoint| crate::pd::address_in(endpoint).starts_with('['));
+        if let (Some(endpoint), Some(_)) = (ipv6, &self.tls) {
+            return Err(ConfigError::TlsToIpv6(endpoint.clone()));
+        }
         if self.gc_lifetime < GC_LIFETIME_MIN {
             return Err(ConfigError::GcLifetime(self.gc_lifetime));
         }
@@ -115,6 +122,9 @@ mod tests {
         assert_eq!(twice.check(), Err(ConfigError::EndpointTwice("a:1".into())));
         let short = Config { gc_lifetime: Duration::from_secs(59), ..Config::new(vec!["a:1".into()]) };
         assert_eq!(short.check(), Err(ConfigError::GcLifetime(Duration::from_secs(59))));
-        assert_eq!(Config::new(vec!["a:1".into()]).check(), Ok(()));
+        let ipv6 = Config::new(vec!["[::1]:1".into()]);
+        assert_eq!(ipv6.check(), Ok(()));
+        let tls = Some(Tls { ca_file: "a".into(), cert_file: "b".into(), key_file: "c".into() });
+        assert_eq!(Config { tls, ..ipv6 }.check(), Err(ConfigError::TlsToIpv6("[::1]:1".into())));
     }
 }

@@ -54,6 +54,9 @@ pub(crate) const READ_WIDTH_MAX: usize = 4;
 /// Keys that are remembered of what was tried in vain.
 pub(crate) const UNREACHED_KEYS_MAX: usize = 256;
 
+/// URLs of members of PD that are remembered. It has three or five.
+pub(crate) const PD_MEMBERS_MAX: usize = 16;
+
 /// Locks that one scan for them brings back.
 pub(crate) const LOCKS_PER_SCAN: u32 = 1024;
 /// Regions that one question to PD brings back.

@@ -20,6 +20,7 @@ use tonic::client::Grpc;
 use tonic::codec::ProstCodec;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
+use tracing::warn;
 
 pub(crate) use self::codec::encode_key;
 use self::codec::{decode_key, encode_before};
@@ -29,7 +30,7 @@ use self::messages::{
     UpdateGcSafePointResponse, UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
 };
 use crate::config::{Config, ConfigError, Tls};
-use crate::limits::{CONNECT_TIME_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX};
+use crate::limits::{CONNECT_TIME_MAX, PD_MEMBERS_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX};
 
 /// Above every key, and every border of a region, that a cluster really has.
 pub(crate) const HIGHEST_KEY: [u8; 64] = [0xff; 64];
@@ -42,6 +43,8 @@ pub(crate) struct PdError(String);
 /// A client of PD's leader. It finds the leader anew after every failure.
 pub(crate) struct Pd {
     endpoints: Vec<String>,
+    /// Those of the last answer: they may be replaced, one after the other.
+    members: parking_lot::Mutex<Vec<String>>,
     tls: Option<Tls>,
     leader: Mutex<Option<Leader>>,
     /// That of the first answer. Another cluster may come to be where this one was.
@@ -107,6 +110,7 @@ impl Pd {
         security(&config.tls).map_err(ConfigError::Tls)?;
         Ok(Pd {
             endpoints: config.pd_endpoints.clone(),
+            members: parking_lot::Mutex::default(),
             tls: config.tls.clone(),
             leader: Mutex::new(None),
             cluster_id: OnceLock::new(),
@@ -235,25 +239,59 @@ impl Pd {
         if let Some(leader) = known.as_ref() {
             return Ok(leader.clone());
         }
+        Ok(known.insert(self.find_leader().await?).clone())
+    }
+
+    async fn find_leader(&self) -> Result<Leader, PdError> {
         let security = security(&self.tls).map_err(PdError)?;
-        let mut reason = String::new();
-        // All at once: one that hangs costs no time.
+        let failure = match self.leader_among(&self.endpoints, &security).await {
+            Ok(leader) => return Ok(leader),
+            Err(failure) => failure,
+        };
+        let is_named = |url: &String| self.endpoints.iter().any(|named| address_in(named) == address_in(url));
+        let others: Vec<String> = self.members.lock().iter().filter(|url| !is_named(url)).cloned().collect();
+        let leader = self.leader_among(&others, &security).await.map_err(|_| failure)?;
+        warn!(
+            members = self.members.lock().join(","),
+            "none of --pd-endpoints answers, but another member of PD: name these, or this server cannot start again"
+        );
+        Ok(leader)
+    }
+
+    /// Asks all at once: one that hangs costs no time.
+    async fn leader_among(
+        &self,
+        endpoints: &[String],
+        security: &SecurityManager,
+    ) -> Result<Leader, PdError> {
         let mut asked = FuturesUnordered::new();
-        for endpoint in &self.endpoints {
-            let security = &security;
+        for endpoint in endpoints {
             asked.push(async move { (endpoint, leader_from(endpoint, security).await) });
         }
+        let mut reasons = Vec::new();
         while let Some((endpoint, answer)) = asked.next().await {
             match answer {
-                Ok(leader) if *self.cluster_id.get_or_init(|| leader.cluster_id) != leader.cluster_id => {
-                    reason = format!("{endpoint}: it belongs to another cluster than before");
+                Ok((leader, _))
+                    if *self.cluster_id.get_or_init(|| leader.cluster_id) != leader.cluster_id =>
+                {
+                    reasons.push(format!("{endpoint}: it belongs to another cluster than before"));
                 }
-                Ok(leader) => return Ok(known.insert(leader).clone()),
-                Err(error) => reason = format!("{endpoint}: {error}"),
+                Ok((leader, members)) => {
+                    *self.members.lock() = members;
+                    return Ok(leader);
+                }
+                Err(PdError(reason)) => reasons.push(format!("{endpoint}: {reason}")),
             }
         }
-        Err(PdError(reason))
+        // Who logs it tells only what is news.
+        reasons.sort();
+        Err(PdError(reasons.join("; ")))
     }
+}
+
+/// Host and port of a URL, or of an endpoint without a scheme.
+pub(crate) fn address_in(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, address)| address)
 }
 
 /// What connections are made with, from the files as they are now: `tikv-client` keeps what it has read, but for the key, which it
@@ -280,15 +318,16 @@ async fn members_from(endpoint: &str, security: &SecurityManager) -> Result<GetM
     send(connect(endpoint, security).await?, GetMembersRequest::default()).await
 }
 
-/// Asks one member who leads, and connects to that one.
-async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<Leader, PdError> {
+/// Asks one member who leads, and connects to that one. Also answers the URLs of all members.
+async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<(Leader, Vec<String>), PdError> {
     let members = members_from(endpoint, security).await?;
     let cluster_id = members.header.map_or(0, |header| header.cluster_id);
     let leader = members.leader.ok_or_else(|| PdError("it knows of no leader".to_owned()))?;
+    let urls = members.members.into_iter().flat_map(|member| member.client_urls).take(PD_MEMBERS_MAX);
     let mut reason = "the leader has no address".to_owned();
     for url in &leader.client_urls {
         match connect(url, security).await {
-            Ok(channel) => return Ok(Leader { url: url.clone(), channel, cluster_id }),
+            Ok(channel) => return Ok((Leader { url: url.clone(), channel, cluster_id }, urls.collect())),
             Err(error) => reason = format!("{url}: {error}"),
         }
     }
@@ -298,9 +337,14 @@ async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<Leade
 async fn connect(address: &str, security: &SecurityManager) -> Result<Channel, PdError> {
     let connecting = security.connect(address, |channel: Channel| channel);
     match timeout(REQUEST_TIME_MAX, connecting).await {
-        Ok(connected) => connected.map_err(|error| PdError(error.to_string())),
+        Ok(connected) => connected.map_err(|error| PdError(deepest(&error))),
         Err(_) => Err(PdError("no connection in time".to_owned())),
     }
+}
+
+/// What lies at the bottom of an error: above it stands "transport error", whether a name is unknown or a certificate wrong.
+fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), deepest)
 }
 
 async fn send<R: Call>(channel: Channel, request: R) -> Result<R::Response, PdError> {

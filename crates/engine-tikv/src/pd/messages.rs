@@ -32,6 +32,8 @@ pub(super) struct GetMembersRequest {
 pub(super) struct GetMembersResponse {
     #[prost(message, optional, tag = "1")]
     pub(super) header: Option<ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) members: Vec<Member>,
     #[prost(message, optional, tag = "3")]
     pub(super) leader: Option<Member>,
 }

@@ -80,7 +80,7 @@ impl Signpost {
     fn to(leader: &Leader) -> Signpost {
         let header = ResponseHeader { cluster_id: leader.cluster_id, error: None };
         let leader = Member { client_urls: vec![leader.url.clone()] };
-        Signpost(GetMembersResponse { header: Some(header), leader: Some(leader) })
+        Signpost(GetMembersResponse { header: Some(header), members: Vec::new(), leader: Some(leader) })
     }
 }
 
@@ -116,21 +116,42 @@ impl Service<http::Request<Body>> for Signpost {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pd::Pd;
     use crate::{Config, ConfigError, ConnectError, TikvEngine};
 
     /// The address of a member of this cluster, and what answers there.
-    async fn member_of(cluster_id: u64) -> (String, impl Future) {
+    async fn member_of(cluster_id: u64, others: &[&String]) -> (String, impl Future + use<>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let header = Some(ResponseHeader { cluster_id, error: None });
-        let server = Server::builder().add_service(Signpost(GetMembersResponse { header, leader: None }));
+        let member = |url: &String| Member { client_urls: vec![format!("http://{url}")] };
+        let (members, leader) = (others.iter().copied().map(member).collect(), Some(member(&address)));
+        let server = Server::builder().add_service(Signpost(GetMembersResponse { header, members, leader }));
         (address, server.serve_with_incoming(TcpIncoming::from_listener(listener, true, None).unwrap()))
+    }
+
+    #[tokio::test]
+    async fn when_all_members_that_were_named_are_gone_those_are_asked_that_they_have_told_of() {
+        let ((new, serves), (stranger, serves_another)) = (member_of(1, &[]).await, member_of(2, &[]).await);
+        let (old, served) = member_of(1, &[&stranger, &new]).await;
+        let pd = Pd::new(&Config::new(vec![old.clone()])).unwrap();
+        let leader = async || pd.find_leader().await.map(|leader| leader.url);
+        tokio::select! {
+            found = leader() => assert!(found.unwrap().contains(&old)),
+            _ = served => unreachable!("it answers until here"),
+        }
+        tokio::select! {
+            found = leader() => assert!(found.unwrap().contains(&new)),
+            _ = async { tokio::join!(serves, serves_another) } => unreachable!("they answer until here"),
+        }
+        let error = leader().await.unwrap_err().to_string();
+        assert!(error.contains(&old) && error.contains("refused"), "{error}");
     }
 
     /// `tikv-client` would see to it, if it were given them.
     #[tokio::test]
     async fn endpoints_of_two_clusters_are_refused() {
-        let ((one, first), (other, second)) = (member_of(1).await, member_of(2).await);
+        let ((one, first), (other, second)) = (member_of(1, &[]).await, member_of(2, &[]).await);
         let refused = tokio::select! {
             connected = TikvEngine::connect(Config::new(vec![one.clone(), other.clone()])) => connected.err().unwrap(),
             _ = async { tokio::join!(first, second) } => unreachable!("they answer for ever"),
