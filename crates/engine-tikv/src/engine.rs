@@ -9,6 +9,8 @@ use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, U
 use futures_util::future::try_join_all;
 use thiserror::Error;
 
+use futures_util::FutureExt;
+
 use crate::client::Client;
 use crate::config::{Config, ConfigError};
 use crate::gc::{Collected, interval};
@@ -149,12 +151,11 @@ impl Engine for TikvEngine {
         if is_planted(PlantedBug::ClockOfItsOwn) {
             return Ok(self.shared.config.clock.now());
         }
-        let shared = self.shared.clone();
-        let now = self
-            .shared
-            .readers
-            .carry_out(async move { shared.timestamp().await.map_err(ReadError::Unavailable) })
-            .await?;
+        let ask = || {
+            let shared = self.shared.clone();
+            async move { shared.timestamp().await.map_err(ReadError::Unavailable) }.boxed()
+        };
+        let now = self.shared.time.carry_out(&self.shared.readers, ask).await?;
         Ok(Duration::from_millis(u64::try_from(now.physical).unwrap_or(0)))
     }
 

@@ -36,6 +36,7 @@ mod shared;
 mod snapshot;
 #[cfg(all(test, feature = "cluster-tests"))]
 mod tests;
+mod together;
 mod unreached;
 
 pub use config::{Collecting, Config, ConfigError, Tls, service_of};

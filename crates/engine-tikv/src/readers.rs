@@ -15,7 +15,8 @@ use tracing::Instrument;
 
 use crate::limits::{GIVEN_UP_READS_MAX, READ_TIME_MAX};
 
-/// See the module.
+/// See the module. Clones are the same.
+#[derive(Clone)]
 pub(crate) struct Readers {
     /// A permit for each read that goes on although its caller has gone.
     given_up: Arc<Semaphore>,

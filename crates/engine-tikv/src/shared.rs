@@ -14,6 +14,7 @@ use crate::portion::Portion;
 use crate::readers::Readers;
 use crate::regions::Regions;
 use crate::retry::Tries;
+use crate::together::Together;
 use crate::unreached::Unreached;
 
 /// What the engine and its snapshots have in common.
@@ -22,6 +23,8 @@ pub(crate) struct Shared {
     pub(crate) client: Client,
     pub(crate) pd: Arc<Pd>,
     pub(crate) readers: Readers,
+    /// Those that ask PD for the time.
+    pub(crate) time: Together<Timestamp>,
     pub(crate) regions: Regions,
     pub(crate) portion: Portion,
     pub(crate) unreached: Unreached,
@@ -43,6 +46,7 @@ impl Shared {
             client,
             pd,
             readers: Readers::new(),
+            time: Together::default(),
             regions: Regions::default(),
             portion: Portion::default(),
             unreached: Unreached::default(),
