@@ -222,14 +222,40 @@ fn counts_are_right_while_blocks_come_and_go() {
 }
 
 #[test]
+fn counts_are_right_when_a_block_goes_into_one_of_the_group_before() {
+    let (mut index, mut state) = loaded();
+    let mut revision = Revision::FIRST;
+    // The fourth one stays too large for the third, which goes into the second.
+    for (block, stay) in [(1, 200), (2, 10)] {
+        let all = KeyRange::all();
+        let keys = index.blocks[block].keys_in(&all, Revision::MAX).skip(stay);
+        for key in keys.map(|key| Key::new(key.to_vec()).unwrap()).collect::<Vec<_>>() {
+            revision = revision.next();
+            let change = change(&state, key, true, revision);
+            index.apply(&change);
+            index.forget(&change);
+            step(&mut state, &change);
+            assert_eq!(
+                index.groups.count(0..2, revision),
+                Some((index.blocks[0].live() + index.blocks[1].live(), 2))
+            );
+        }
+    }
+    assert_eq!(index.blocks[1].len(), 210);
+}
+
+/// An index of some blocks, and its state.
+fn loaded() -> (Index, BTreeMap<Key, KeyMeta>) {
+    let (mut loader, mut state) = (Index::loader(), BTreeMap::new());
+    (0..6000)
+        .for_each(|number| step(&mut state, &change(&BTreeMap::new(), key(number), false, Revision::FIRST)));
+    state.iter().for_each(|(key, meta)| loader.add(key, *meta));
+    (loader.finish(), state)
+}
+
+#[test]
 fn a_count_takes_groups_of_blocks_at_once() {
-    let keys: std::collections::BTreeSet<Key> = (0..6000).map(key).collect();
-    let mut loader = Index::loader();
-    let ChangeKind::Put(meta) = change(&BTreeMap::new(), key(0), false, Revision::FIRST).kind else {
-        panic!()
-    };
-    keys.iter().for_each(|key| loader.add(key, meta));
-    let index = loader.finish();
+    let (index, keys) = loaded();
     let steps_max = index.blocks.len() / 2 + 1;
     assert_eq!(index.count_some(&KeyRange::all(), Revision::FIRST, steps_max), (keys.len(), None));
 }
