@@ -744,6 +744,63 @@ async fn of_two_with_one_name_the_first_one_stops_and_says_what_to_do() {
     assert_eq!(get(&usurper.connect().await, "k").await.as_deref(), Some("v"));
 }
 
+/// As when a pod is deleted by force, and its container runs on.
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_with_one_name_and_one_url_the_first_one_stops_whichever_leads() {
+    for later_one_leads in [false, true] {
+        let cluster = Cluster::start();
+        let (mut first, name) = start_behind_proxy_with(&cluster, "a", &[]).await;
+        put(&first.connect().await, "k", "v").await.unwrap();
+        if later_one_leads {
+            first.program.signal(Signal::STOP);
+        }
+        let second =
+            Member::start_with(&cluster, "a", &[&format!("--advertise-peer-urls=http://{}", name.address)]);
+        name.point_at(second.peer.clone());
+        if later_one_leads {
+            second.ready().await;
+            first.program.signal(Signal::CONT);
+        }
+        let (code, log) = first.program.wait();
+        assert!(code == Some(1) && log.contains("--name"), "{log}");
+        second.ready().await;
+        assert_eq!(get(&second.connect().await, "k").await.as_deref(), Some("v"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lease_can_be_changed_server_by_server() {
+    let cluster = Cluster::start();
+    let [mut leader] = members_with(&cluster, ["a"], &[PATIENT]).await;
+    let term = leader.status().await.raft_term;
+    let hasty = Member::start_with(&cluster, "b", &["--leader-lease=2s"]);
+    let slow = Member::start_with(&cluster, "c", &["--leader-lease=600s"]);
+    // Two heartbeats of the leader, between which it is silent for more than two of the short leases; and at its own pace
+    // the slow one would take minutes to speak so often.
+    let heard = "etcd_network_peer_round_trip_time_seconds_count";
+    let beats = || {
+        let (_, metrics) = http(&slow.address, "/metrics");
+        metrics
+            .lines()
+            .filter(|line| line.starts_with(heard))
+            .find_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+    };
+    let late = SystemClock.now() + Duration::from_secs(140);
+    while beats() < Some(4) {
+        assert!(SystemClock.now() < late, "it speaks too seldom for this leader");
+        pause().await;
+    }
+    assert_eq!(hasty.status().await.raft_term, term);
+    while put(&hasty.connect().await, "k", "v").await.is_err() {
+        pause().await;
+    }
+    leader.program.signal(Signal::TERM);
+    assert_eq!(leader.program.wait().0, Some(0));
+    while try_get(&slow.connect().await, "k").await.is_err() {
+        pause().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_comes_back_is_still_the_earlier_one_of_its_name() {
     let cluster = Cluster::start();
@@ -815,6 +872,10 @@ async fn who_has_met_another_server_at_the_leaders_address_connects_again() {
     name.point_at(other.peer.clone());
     let mut misled = Member::start_with(&cluster, "c", &[PATIENT]);
     misled.program.log_line("another server answers there");
+    let elsewhere = Cluster::start();
+    let [stranger] = members(&elsewhere, ["stranger"]).await;
+    name.point_at(stranger.peer.clone());
+    misled.program.log_line("but a server of cluster");
     name.point_at(leader.peer.clone());
     misled.ready().await;
     put(&misled.connect().await, "k", "1").await.unwrap();

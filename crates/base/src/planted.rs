@@ -77,6 +77,10 @@ pub enum PlantedBug {
     SentAgain,
     /// R28: a server says that a revision is in the future without having asked the leader.
     FutureUnasked,
+    /// R11: who comes while a question to the leader is under way is given its answer.
+    AskJoined,
+    /// R25: the ends of the logs are read in a later snapshot than the keys.
+    LoadedInTwo,
 }
 
 impl PlantedBug {
@@ -104,7 +108,7 @@ impl PlantedBug {
     ];
 
     /// Rules of the protocol, taken out. Each has a test that fails then: see `is_found_by`.
-    pub const RULES: [PlantedBug; 16] = [
+    pub const RULES: [PlantedBug; 18] = [
         PlantedBug::SlotOverwritten,
         PlantedBug::NoSecondLook,
         PlantedBug::FencesTrimmed,
@@ -121,6 +125,8 @@ impl PlantedBug {
         PlantedBug::FounderOverwrites,
         PlantedBug::SentAgain,
         PlantedBug::FutureUnasked,
+        PlantedBug::AskJoined,
+        PlantedBug::LoadedInTwo,
     ];
 
     /// What it is called where words are typed.
@@ -161,6 +167,8 @@ impl PlantedBug {
             PlantedBug::FounderOverwrites => "founder-overwrites",
             PlantedBug::SentAgain => "sent-again",
             PlantedBug::FutureUnasked => "future-unasked",
+            PlantedBug::AskJoined => "ask-joined",
+            PlantedBug::LoadedInTwo => "loaded-in-two",
         }
     }
 

@@ -50,6 +50,8 @@ impl Checking<'_> {
                     .map(|reclaimed| positions.reclaimed_of_system = reclaimed)
             } else if key == space.leader_key() {
                 space.decode_leader(&value).map(drop)
+            } else if key == space.leader_times_key() {
+                space.decode_leader_times(&value).map(drop)
             } else if space.decode_moving_key(&key).is_some() {
                 // Where the store was moved from.
                 space.decode_moving(&key, &value).map(drop)

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use base::{Shutdown, in_own_task};
+use base::{PlantedBug, Shutdown, in_own_task, is_planted};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -74,7 +74,11 @@ async fn ask_all<T, F>(
             // Answers before questions: they make room, and whoever comes meanwhile shares the next question.
             biased;
             () = shutdown.begun() => return,
-            Some(()) = under_way.next() => {}
+            Some(answer) = under_way.next() => {
+                while is_planted(PlantedBug::AskJoined) && let Ok(late) = waiters.try_recv() {
+                    let _ = late.send(T::clone(&answer));
+                }
+            }
             first = waiters.recv(), if under_way.len() < UNDER_WAY_MAX => {
                 let Some(first) = first else { return };
                 // Taken before the question is sent: it serves these, and nobody who comes later.
@@ -89,6 +93,7 @@ async fn ask_all<T, F>(
                         // Who has gone away needs no answer.
                         let _ = waiter.send(answer.clone());
                     }
+                    answer
                 });
             }
         }
@@ -159,6 +164,12 @@ mod tests {
             let distinct: std::collections::HashSet<_> = sent.iter().collect();
             assert!(distinct.len() < 60, "{} questions for 100", distinct.len());
         }
+    }
+
+    #[test]
+    fn without_r11_it_serves_who_came_later() {
+        let test = "asks::tests::an_answer_serves_only_those_who_came_before_its_question_was_sent";
+        assert!(base::is_found_by(PlantedBug::AskJoined, test).unwrap());
     }
 
     #[tokio::test]

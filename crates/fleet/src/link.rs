@@ -1,11 +1,13 @@
 //! The connection to whoever leads.
 
+mod dial;
 mod introduction;
 mod url;
 
 use std::convert::Infallible;
 use std::fmt::{self, Display, Formatter};
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -25,10 +27,13 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use introduction::Met;
 pub use introduction::{CLUSTER_HEADER, introduction};
 pub use url::{PeerUrl, PeerUrlError};
 
-/// How long a connection may take to come about.
+/// How long finding the addresses of a name may take: glibc asks the next name server after 5 s, and there may be three.
+const LOOK_UP_TIME_MAX: Duration = Duration::from_secs(15);
+/// How long a connection may take to come about then.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// The pause between two tries to connect: doubled each time, up to the maximum. A leader that is started again listens
 /// within less.
@@ -279,13 +284,7 @@ where
     /// Connects, and waits until the connection has ended, or for a pause. Returns whether there was a connection.
     async fn connect_and_wait(&mut self, peer: &Peer, pause: Duration) -> bool {
         let clock = self.settings.clock.clone();
-        let connecting = self.connect(peer);
-        let connected = tokio::select! {
-            biased;
-            connected = connecting => connected,
-            () = clock.sleep_until(clock.now() + CONNECT_TIME_MAX) => Err("it does not answer".to_owned()),
-        };
-        let (origin, sender, mut end) = match connected {
+        let Connected { origin, sender, mut end, met } = match self.find_and_connect(peer).await {
             Ok(connected) => connected,
             Err(reason) => {
                 let trouble = format!("{peer} cannot be reached: {reason}");
@@ -303,16 +302,37 @@ where
         let shared = Arc::default();
         let connection = Connection { id: self.connections, peer: peer.clone(), shared, origin, sender };
         self.state.send_replace(State { connection: Some(connection), trouble: String::new() });
-        end.come().await;
+        tokio::select! {
+            biased;
+            () = end.come() => {}
+            // By then its name may resolve to where it is.
+            () = clock.sleep_until(clock.now() + self.settings.keepalive), if met == Met::Stranger => {}
+        }
         warn!(%peer, "the connection to another server has ended");
         self.lost(&format!("the connection to {peer} has ended"));
         true
     }
 
+    async fn find_and_connect(&self, peer: &Peer) -> Result<Connected<B>, String> {
+        let origin: PeerUrl = peer.url.parse().map_err(|error: PeerUrlError| error.to_string())?;
+        let clock = self.settings.clock.as_ref();
+        let looked_up = within(clock, LOOK_UP_TIME_MAX, dial::addresses_of(&origin)).await;
+        let addresses = looked_up.ok_or("no name server answers")??;
+        within(clock, CONNECT_TIME_MAX, self.connect(peer, origin, &addresses))
+            .await
+            .ok_or("it does not answer")?
+    }
+
     /// A connection to a peer that serves: a socket that nobody serves any more takes requests, too, and nobody could say
     /// later that they were not looked at. So the peer has to answer something first, and says with that who it is.
-    async fn connect(&self, peer: &Peer) -> Result<(PeerUrl, SendRequest<B>, End), String> {
-        let (origin, mut sender, driven) = shake_hands(peer, &self.settings).await?;
+    async fn connect(
+        &self,
+        peer: &Peer,
+        origin: PeerUrl,
+        addresses: &[SocketAddr],
+    ) -> Result<Connected<B>, String> {
+        let stream = dial::first_of(addresses).await.map_err(|error| error.to_string())?;
+        let (mut sender, driven) = shake_hands(stream, &origin, &self.settings).await?;
         let (ended, end) = watch::channel(());
         self.settings.supervisor.spawn("peer connection", TaskKind::Request, async move {
             driven.await;
@@ -322,8 +342,8 @@ where
         let question =
             Request::get(origin.to_string()).body(B::default()).map_err(|error| error.to_string())?;
         let answer = sender.send_request(question).await.map_err(|error| with_advice(reasons(&error)))?;
-        introduction::check(answer.headers(), self.settings.cluster_id, peer)?;
-        Ok((origin, sender, End(end)))
+        let met = introduction::check(answer.headers(), self.settings.cluster_id, peer)?;
+        Ok(Connected { origin, sender, end: End(end), met })
     }
 
     /// Notes that there is no connection. `false` when that was known, for the same reason.
@@ -334,6 +354,22 @@ where
             is_news
         })
     }
+}
+
+async fn within<T>(clock: &dyn Clock, time: Duration, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        done = work => Some(done),
+        () = clock.sleep_until(clock.now() + time) => None,
+    }
+}
+
+/// A connection over which somebody has answered.
+struct Connected<B> {
+    origin: PeerUrl,
+    sender: SendRequest<B>,
+    end: End,
+    met: Met,
 }
 
 /// The end of a connection.
@@ -349,17 +385,15 @@ impl End {
 type Driven = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 async fn shake_hands<B>(
-    peer: &Peer,
+    stream: TcpStream,
+    origin: &PeerUrl,
     settings: &LinkSettings,
-) -> Result<(PeerUrl, SendRequest<B>, Driven), String>
+) -> Result<(SendRequest<B>, Driven), String>
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
-    let text = |error: &dyn Display| error.to_string();
-    let origin: PeerUrl = peer.url.parse().map_err(|error: PeerUrlError| text(&error))?;
-    let stream = TcpStream::connect((origin.host(), origin.port())).await.map_err(|error| text(&error))?;
-    stream.set_nodelay(true).map_err(|error| text(&error))?;
+    stream.set_nodelay(true).map_err(|error| error.to_string())?;
     let stream: Box<dyn Stream> = match (origin.is_secure(), &settings.secure) {
         (false, _) => Box::new(stream),
         (true, Some(secure)) => secure.secure(stream, origin.host()).await?,
@@ -389,7 +423,7 @@ where
             debug!(error = reasons(&error), "a connection to a peer ended");
         }
     };
-    Ok((origin, sender, Box::pin(driven)))
+    Ok((sender, Box::pin(driven)))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Facts about the whole store: what format it has, whose it is, how far it is compacted.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use model::Revision;
 
@@ -43,6 +45,17 @@ pub struct Leader {
     pub name: String,
     /// Where other members reach it; empty where there are none.
     pub peer_url: String,
+    /// In a record of their own, which the first versions did not write: zeros where it was not read.
+    pub times: LeaderTimes,
+}
+
+/// What others have to know of a leader's time, by the engine's clock. Stored in milliseconds, rounded up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaderTimes {
+    /// For so long after each of its records it may answer reads.
+    pub lease: Duration,
+    /// When the process was started.
+    pub started_at: Duration,
 }
 
 /// How far a store is that is still being copied from another one, which is served meanwhile.
@@ -128,6 +141,11 @@ impl KeySpace {
         self.meta("leader")
     }
 
+    /// Where its [`LeaderTimes`] are.
+    pub fn leader_times_key(&self) -> Bytes {
+        self.meta("leader-times")
+    }
+
     /// Where the member called `name` says that it does not reach the leader.
     pub fn complaint_key(&self, name: &str) -> Bytes {
         self.meta(&format!("complaint/{name}"))
@@ -192,8 +210,23 @@ impl KeySpace {
         Ok(Reclaimed { changes_through: Slot(changes), trimmed_through: Slot(trimmed) })
     }
 
-    /// The value of the record of the leader.
-    pub fn encode_leader(&self, leader: &Leader) -> Bytes {
+    /// Keys and values of the records that name a leader.
+    pub fn leader_records(&self, leader: &Leader) -> [(Bytes, Bytes); 2] {
+        let millis = |time: Duration| u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        let (Incarnation(whose), LeaderTimes { lease, started_at }) = (leader.incarnation, leader.times);
+        let numbers = [(whose >> u64::BITS) as u64, whose as u64, millis(lease), millis(started_at)];
+        let times = self.encode_numbers(&self.leader_times_key(), &numbers);
+        [(self.leader_key(), self.encode_leader(leader)), (self.leader_times_key(), times)]
+    }
+
+    /// What the record of a leader's times says, and whose they are.
+    pub fn decode_leader_times(&self, value: &Bytes) -> Result<(Incarnation, LeaderTimes), Damaged> {
+        let [high, low, lease, started_at] = self.decode_numbers(&self.leader_times_key(), value)?;
+        let [lease, started_at] = [lease, started_at].map(Duration::from_millis);
+        Ok((Incarnation(u128::from(high) << u64::BITS | u128::from(low)), LeaderTimes { lease, started_at }))
+    }
+
+    fn encode_leader(&self, leader: &Leader) -> Bytes {
         let mut value = BytesMut::with_capacity(64 + leader.name.len() + leader.peer_url.len());
         value.put_u8(ENCODING);
         put_varint(&mut value, leader.epoch.0);
@@ -216,7 +249,7 @@ impl KeySpace {
             let (epoch, incarnation) = (Epoch(reader.varint()?), Incarnation(reader.u128()?));
             let (name, peer_url) = (text(&mut reader)?, text(&mut reader)?);
             reader.end()?;
-            Ok(Leader { epoch, incarnation, name, peer_url })
+            Ok(Leader { epoch, incarnation, name, peer_url, times: LeaderTimes::default() })
         };
         read().map_err(|reason| damaged(&key, reason))
     }
@@ -315,10 +348,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn who_leads_reads_back(epoch: u64, incarnation: u128, name: String, peer_url: String) {
+        fn who_leads_reads_back(epoch: u64, incarnation: u128, name: String, peer_url: String, times: [u64; 2]) {
             let space = KeySpace::new("blue").unwrap();
-            let leader = Leader { epoch: Epoch(epoch), incarnation: Incarnation(incarnation), name, peer_url };
-            prop_assert_eq!(space.decode_leader(&space.encode_leader(&leader)), Ok(leader));
+            let [lease, started_at] = times.map(Duration::from_millis);
+            let (incarnation, times) = (Incarnation(incarnation), LeaderTimes { lease, started_at });
+            let leader = Leader { epoch: Epoch(epoch), incarnation, name, peer_url, times };
+            let [(_, named), (_, timed)] = space.leader_records(&leader);
+            prop_assert_eq!(space.decode_leader_times(&timed), Ok((incarnation, times)));
+            prop_assert_eq!(Leader { times, ..space.decode_leader(&named).unwrap() }, leader);
         }
     }
 

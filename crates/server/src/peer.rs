@@ -356,7 +356,7 @@ fn peers_of(
 ) -> watch::Receiver<Option<Peer>> {
     let own = own.clone();
     let peer_of = move |leader: &Option<Leader>| {
-        let Leader { epoch, incarnation, name, peer_url } = leader.as_ref()?;
+        let Leader { epoch, incarnation, name, peer_url, .. } = leader.as_ref()?;
         if incarnation.0 == own.incarnation {
             return None;
         }

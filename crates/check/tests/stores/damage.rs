@@ -76,7 +76,13 @@ async fn any_record_that_is_gone_is_missed() {
     // Nothing follows from these: the newest slot of a log may not have been written yet, who leads is told by the log, without a
     // position reclaiming begins anew, and complaints come and go.
     let last_of_system = space.log_key(PartitionId::SYSTEM, Slot(6));
-    let unnoticed = [space.leader_key(), space.reclaimed_key(USER), last_of_system, space.complaint_key("b")];
+    let unnoticed = [
+        space.leader_key(),
+        space.leader_times_key(),
+        space.reclaimed_key(USER),
+        last_of_system,
+        space.complaint_key("b"),
+    ];
     for key in sound.0.keys().filter(|key| !unnoticed.contains(key)) {
         let mut records = sound.clone();
         records.0.remove(key);

@@ -15,14 +15,24 @@ pub fn introduction(cluster_id: u64, name: &str) -> HeaderMap {
     HeaderMap::from_iter([(CLUSTER_HEADER, cluster_id.into()), (MEMBER, member_id(cluster_id, name).into())])
 }
 
+/// Who has answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Met {
+    /// Who was meant, as far as one can tell.
+    Peer,
+    /// A server of another store, where the leader should be: heartbeats find that, and end this process when it stays so.
+    Stranger,
+}
+
 /// Says what is wrong when somebody else than `peer` has answered. One of an earlier version does not say who it is.
-pub(super) fn check(answer: &HeaderMap, cluster_id: u64, peer: &Peer) -> Result<(), String> {
+pub(super) fn check(answer: &HeaderMap, cluster_id: u64, peer: &Peer) -> Result<Met, String> {
     let number = |name| answer.get(name)?.to_str().ok()?.parse::<u64>().ok();
-    let Some((cluster, member)) = number(CLUSTER_HEADER).zip(number(MEMBER)) else { return Ok(()) };
-    // Where a leader should be, heartbeats find that, and end this process when it stays so.
-    let is_told_later = cluster != cluster_id && peer.term > 0;
-    if member == member_id(cluster_id, &peer.name) || is_told_later {
-        return Ok(());
+    let Some((cluster, member)) = number(CLUSTER_HEADER).zip(number(MEMBER)) else { return Ok(Met::Peer) };
+    if member == member_id(cluster_id, &peer.name) {
+        return Ok(Met::Peer);
+    }
+    if cluster != cluster_id && peer.term > 0 {
+        return Ok(Met::Stranger);
     }
     Err(format!(
         "another server answers there, member {member:x} of cluster {cluster:016x}: if that lasts, give each server \

@@ -457,7 +457,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "2s",
         family: Family::Own,
         summary: "How long a leader on TiKV may be silent before another server takes over",
-        detail: "At least `500ms`, and the same for all servers of a store. Only used with `--engine tikv`, where one \
+        detail: "At least `500ms`. Give all servers of a store the same, or change it server by server: nobody takes over before \
+                 both its own and the leader's are over. Only used with `--engine tikv`, where one \
                  server leads: without it the others answer no write and no read of the newest. Shorter means a shorter gap after a crash; longer bears longer pauses \
                  of the leader and of TiKV. A request is answered within 5 s more, or told that its time is up. A leader that is asked to stop hands over at once.",
         set: |config, value| {

@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use layout::log::{Epoch, PartitionId, Slot};
 use layout::map::PartitionMap;
-use layout::meta::{Identity, Leader, Reclaimed};
+use layout::meta::{Identity, Leader, LeaderTimes, Reclaimed};
 use model::KeyRange;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::info;
@@ -313,8 +313,7 @@ impl Candidate {
         let spawn = &opening.world.supervisor;
         let leadership = opening.leadership.clone();
         let clock = opening.world.clock.clone();
-        let space = &opening.settings.space;
-        let leads = Write::Put(space.leader_key(), space.encode_leader(&opening.as_leader(term)));
+        let leads = opening.leader_writes(term).into();
         let heartbeat = leadership
             .lease()
             .map(|lease| Heartbeat::new(lease, clock, spawn.shutdown().clone(), self.room, leads));
@@ -388,6 +387,13 @@ impl Opening {
     /// This process as the leader of a term.
     pub(super) fn as_leader(&self, term: layout::log::Epoch) -> Leader {
         let super::Presence { name, peer_url, .. } = self.presence.clone();
-        Leader { epoch: term, incarnation: self.owner, name, peer_url }
+        let lease = self.leadership.lease().map_or(Duration::ZERO, |lease| lease.length);
+        let times = LeaderTimes { lease, started_at: self.started_at };
+        Leader { epoch: term, incarnation: self.owner, name, peer_url, times }
+    }
+
+    /// What names this process as the leader, so that the others find it.
+    pub(super) fn leader_writes(&self, term: layout::log::Epoch) -> [Write; 2] {
+        self.settings.space.leader_records(&self.as_leader(term)).map(|(key, value)| Write::Put(key, value))
     }
 }

@@ -3,6 +3,7 @@
 use std::iter::once;
 use std::ops::ControlFlow;
 
+use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Direction, KeySpan, Scan, Snapshot};
 use futures_util::FutureExt;
@@ -62,8 +63,9 @@ impl Opening {
     pub(super) async fn load(&self) -> Result<Loaded, OpenFailure> {
         let snapshot = self.snapshot().await?;
         let map = partition_map(snapshot.as_ref(), &self.settings.space).await?;
-        let reading: Vec<_> =
-            map.ids().map(|partition| self.position(snapshot.as_ref(), partition).boxed()).collect();
+        let later = if is_planted(PlantedBug::LoadedInTwo) { Some(self.snapshot().await?) } else { None };
+        let of_logs = later.as_ref().unwrap_or(&snapshot).as_ref();
+        let reading: Vec<_> = map.ids().map(|partition| self.position(of_logs, partition).boxed()).collect();
         let positions: Vec<_> = stream::iter(reading).buffered(LOGS_AT_ONCE_MAX).try_collect().await?;
         let revision = positions.iter().map(|of| of.revision).max().unwrap_or(Revision::FIRST);
         let compacted = self.load_compacted(snapshot.as_ref()).await?;

@@ -110,7 +110,11 @@ impl Opening {
     ) -> Result<(Slot, LogRecord), OpenFailure> {
         let mut seen = None;
         loop {
-            match self.look((lease, not_before), &mut seen).await {
+            // While the setting is changed, server by server, the leader's may be longer: it answers reads for so long.
+            let of_leader =
+                self.role.leader().borrow().as_ref().map_or(Duration::ZERO, |leader| leader.times.lease);
+            let longer = LeaderLease { length: lease.length.max(of_leader) };
+            match self.look((longer, not_before), &mut seen).await {
                 Ok(Some(newest)) => return Ok(newest),
                 Ok(None) => {}
                 Err(ReadFailure::Unavailable(error)) => debug!(error, "looking for a leader failed"),
@@ -210,11 +214,18 @@ impl Opening {
         }
         let snapshot = self.snapshot().await?;
         if let Some(record) = snapshot.get(&self.settings.space.leader_key()).await? {
-            let leader = self.settings.space.decode_leader(&record)?;
+            let mut leader = self.settings.space.decode_leader(&record)?;
             // One that slept over its takeover has named itself, until the leader writes that record again. Its term would be believed
             // until there is a later one.
             if (leader.epoch, leader.incarnation) != (newest.epoch, newest.owner) {
                 return Ok(());
+            }
+            if let Some(record) = snapshot.get(&self.settings.space.leader_times_key()).await? {
+                let (whose, times) = self.settings.space.decode_leader_times(&record)?;
+                // One of an earlier version leaves those of the one before it.
+                if whose == leader.incarnation {
+                    leader.times = times;
+                }
             }
             info!(leader = leader.name, term = leader.epoch.0, "another server leads the store");
             self.role.saw(leader);
@@ -362,9 +373,7 @@ impl Opening {
         let mut batch = Batch { class: BatchClass::Reclaim, ..Batch::new() };
         batch.insert(key.clone(), self.settings.space.encode_log(&key, &record));
         if partition == PartitionId::SYSTEM && self.leadership.lease().is_some() {
-            // So that the others find this process.
-            let space = &self.settings.space;
-            batch.put(space.leader_key(), space.encode_leader(&self.as_leader(epoch)));
+            batch.writes.extend(self.leader_writes(epoch));
         }
         match self.world.engine.commit(batch).await {
             Ok(()) | Err(CommitError::Conflict { .. } | CommitError::Undetermined(_)) => {}

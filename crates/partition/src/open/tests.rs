@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::{ManualClock, SeededRandom, Shutdown};
 use bytes::Bytes;
-use engine::fault::{FaultEngine, ReadFault};
+use engine::fault::{Delay, FaultEngine, ReadFault};
 use engine::{MemoryEngine, ReadError, Scan, ScanPage, Usage};
 use model::{Key, KeyMeta, KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue, Txn};
 use tokio::sync::Barrier;
@@ -256,11 +256,55 @@ async fn who_is_named_as_the_leader_and_has_not_written_the_log_is_not_believed(
     let mut leading = pin!(candidate.lead());
     for named in [stray, real.clone()] {
         let mut batch = engine::Batch::new();
-        batch.put(space.leader_key(), space.encode_leader(&named));
+        space.leader_records(&named).into_iter().for_each(|(key, value)| batch.put(key, value));
         engine.commit(batch).await.unwrap();
         assert_eq!(engine.within(LEASE.beat(), &mut leading).await, None);
     }
     assert_eq!(store.leader().borrow().as_ref(), Some(&real));
+}
+
+#[tokio::test]
+async fn who_loads_while_the_leader_writes_misses_nothing() {
+    let engine = Arc::new(Troubled::default());
+    let leader = leader_on(engine.clone(), Some(LEASE)).await;
+    let keys = leader.keys.clone();
+    let writes_a_key: Delay = Arc::new(move |_| {
+        let keys = keys.clone();
+        let put = PutOp {
+            key: Key::new(keys.revision().to_string()).unwrap(),
+            value: PutValue::Set(Bytes::new()),
+            lease: PutLease::Set(LeaseId::NONE),
+            return_previous: false,
+        };
+        Box::pin(async move { drop(keys.txn(Txn::only(Op::Put(put))).await.unwrap()) })
+    });
+    let between_reads = FaultEngine::with_delay(engine.clone(), writes_a_key);
+    between_reads.script_reads([ReadFault::Delay(Duration::from_secs(1)); 20]);
+    let world = World { engine: Arc::new(between_reads), ..engine.world(2) };
+    let (store, _candidate) = Store::join(world, leased(), Presence::default()).await.unwrap();
+    while store.keys.published() < leader.keys.published() {
+        store.replica.catch_up(Through::Published(leader.keys.published())).await.unwrap();
+    }
+    assert!(leader.keys.key_count() > 3);
+    assert_eq!(store.keys.key_count(), leader.keys.key_count());
+}
+
+#[test]
+fn without_r25_it_misses_what_came_between_two_snapshots() {
+    let test = "open::tests::who_loads_while_the_leader_writes_misses_nothing";
+    assert!(base::is_found_by(base::PlantedBug::LoadedInTwo, test).unwrap());
+}
+
+#[tokio::test]
+async fn nobody_takes_over_while_the_longer_lease_of_the_leader_runs() {
+    let (engine, length) = (Arc::new(Troubled::default()), 10 * LEASE.length);
+    // Its own clock stands still: it writes no heartbeat.
+    let leader = leader_on(engine.clone(), Some(LeaderLease { length })).await;
+    let mut next = pin!(Store::open(engine.world(2), leased()));
+    assert!(engine.within(length - LEASE.beat(), &mut next).await.is_none());
+    leader.keys.confirm().await.unwrap();
+    engine.within(LEASE.length, &mut next).await.unwrap().unwrap();
+    assert_eq!(leader.keys.confirm().await, Err(NotConfirmed::Lapsed));
 }
 
 #[tokio::test]

@@ -18,8 +18,8 @@ pub(crate) struct Heartbeat {
     stopping: Shutdown,
     /// Transactions that are under way take some of it.
     room: Arc<Semaphore>,
-    /// The record of who leads, and when it has to be written again.
-    leads: (Write, Duration),
+    /// The records of who leads, and when they have to be written again.
+    leads: (Vec<Write>, Duration),
 }
 
 impl Heartbeat {
@@ -28,22 +28,22 @@ impl Heartbeat {
         clock: Arc<dyn Clock>,
         stopping: Shutdown,
         room: Arc<Semaphore>,
-        leads: Write,
+        leads: Vec<Write>,
     ) -> Heartbeat {
         let (interval, now) = (lease.beat(), clock.now());
         Heartbeat { next: now + interval, clock, interval, stopping, room, leads: (leads, now) }
     }
 
-    /// The record of who leads, once in a lease: one that tried to lead and slept over it may have written its own name there, where
+    /// The records of who leads, once in a lease: one that tried to lead and slept over it may have written its own name there, where
     /// those who start look for the leader. The slot that goes with it keeps who is deposed from doing the same.
-    pub(super) fn names_leader(&mut self) -> Option<Write> {
-        let (record, due) = &mut self.leads;
+    pub(super) fn names_leader(&mut self) -> Option<Vec<Write>> {
+        let (records, due) = &mut self.leads;
         let now = self.clock.now();
         if now < *due {
             return None;
         }
         *due = now + self.interval * BEATS_PER_LEASE;
-        Some(record.clone())
+        Some(records.clone())
     }
 
     /// A record is being written, which shows it as well.
@@ -75,7 +75,7 @@ mod tests {
     const LEASE: LeaderLease = LeaderLease { length: Duration::from_secs(4) };
 
     fn heartbeat(clock: &Arc<ManualClock>, stopping: Shutdown, room: Arc<Semaphore>) -> Heartbeat {
-        Heartbeat::new(LEASE, clock.clone(), stopping, room, Write::Delete(Bytes::new()))
+        Heartbeat::new(LEASE, clock.clone(), stopping, room, vec![Write::Delete(Bytes::new())])
     }
 
     #[test]

@@ -211,7 +211,7 @@ impl SystemSequencer {
         let class = if round.grants() { BatchClass::Normal } else { BatchClass::Reclaim };
         let body = Body::System(round.changes.clone());
         let space = &self.space;
-        let writes = || writes_of(round, space).into_iter().chain(leader.clone()).collect();
+        let writes = || writes_of(round, space).into_iter().chain(leader.iter().flatten().cloned()).collect();
         let since = self.log.now();
         let appended = self.log.append(Revision::FIRST, body, class, writes).await;
         // Also of one that was refused: an owner that is refused as slowly is not to blame.

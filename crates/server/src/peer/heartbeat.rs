@@ -59,6 +59,15 @@ pub(crate) enum Left {
     EngineUnreached(EngineUnreached),
 }
 
+impl Left {
+    fn replaced(Member { name, .. }: &Member) -> Left {
+        Left::Refused(format!(
+            "another server was started with the name {name:?}, and takes the place of this one: give each server a \
+             --name of its own"
+        ))
+    }
+}
+
 pub(crate) struct Heartbeat {
     peers: Arc<Peers>,
     system: System,
@@ -113,8 +122,8 @@ impl Heartbeat {
     async fn beat_on(&mut self) -> Left {
         let mut link = self.peers.standing.link.clone();
         let mut leading = self.peers.standing.leading();
-        let interval = self.peers.fleet.leader_lease / BEATS_PER_LEASE;
         loop {
+            let interval = self.lease() / BEATS_PER_LEASE;
             let next = self.clock.now() + interval;
             if let Err(left) = self.beat(interval).await {
                 return left;
@@ -127,6 +136,13 @@ impl Heartbeat {
                 () = self.clock.sleep_until(next) => {}
             }
         }
+    }
+
+    /// The leader takes for dead whom it has not heard within its own lease, which may be the shorter one while that is changed.
+    fn lease(&self) -> Duration {
+        let own = self.peers.fleet.leader_lease;
+        let of_leader = self.peers.leader.borrow().as_ref().map(|leader| leader.times.lease);
+        of_leader.filter(|lease| !lease.is_zero()).map_or(own, |lease| lease.min(own))
     }
 
     async fn beat(&mut self, time_max: Duration) -> Result<(), Left> {
@@ -193,19 +209,11 @@ impl Heartbeat {
                 warn!(problem, "the leader cannot be reached");
                 Ok(())
             }
-            Refusal::Replaced => Err(Left::Refused(self.replaced())),
+            Refusal::Replaced => Err(Left::replaced(&self.peers.own)),
             Refusal::Full => {
                 Err(Left::Refused("the store has as many servers as are taken: stop some of them".to_owned()))
             }
         }
-    }
-
-    fn replaced(&self) -> String {
-        let name = &self.peers.own.name;
-        format!(
-            "another server was started with the name {name:?}, and takes the place of this one: give each server a \
-             --name of its own"
-        )
     }
 
     /// The leader is a member as the others are.
@@ -214,7 +222,7 @@ impl Heartbeat {
         self.peers.leads_since.get_or_init(|| now);
         let mut members = self.peers.members.lock();
         match members.heard(self.peers.own.clone(), now) {
-            Err(Refused::Replaced) => return Err(Left::Refused(self.replaced())),
+            Err(Refused::Replaced) => return Err(Left::replaced(&self.peers.own)),
             // Others fill the table: the leader serves nevertheless.
             Ok(()) | Err(Refused::Full) => {}
         }

@@ -48,6 +48,15 @@ pub(super) fn meta(space: &KeySpace, key: &Bytes, value: &Bytes) -> Entry {
             ("peer_url", Node::text(leader.peer_url)),
         ]));
     }
+    if *key == space.leader_times_key() {
+        let (owner, times) = space.decode_leader_times(value).map_err(text)?;
+        return Ok(Node::map([
+            ("name", Node::text("leader-times")),
+            ("owner", Node::text(format!("{:032x}", owner.0))),
+            ("lease", Node::text(format!("{:?}", times.lease))),
+            ("started_at_seconds", Node::number(times.started_at.as_secs())),
+        ]));
+    }
     if *key == space.partitions_key() {
         let map = space.decode_partitions(value).map_err(text)?;
         let partition = |(place, id): (usize, PartitionId)| {

@@ -1,8 +1,10 @@
 //! What becomes of a leader that the others do not reach. They say so in the engine, because they have no other way to it; it
 //! looks there, and gives the lead up when they are more than those who reach it. Else it would lead for ever, and nobody could
 //! write through the others.
+//!
+//! So two processes with one name and one URL learn of each other too, as a pod and the one that it was meant to replace: neither can
+//! connect with the other. The earlier one ends, and only the later one ever complains.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -34,7 +36,7 @@ impl Complaining {
         tokio::select! {
             biased;
             Ok(_) = leading.wait_for(|leads| *leads) => {}
-            never = self.complain() => match never {},
+            left = self.complain() => return left,
         }
         loop {
             self.pass(LEASES_PER_LOOK).await;
@@ -44,11 +46,21 @@ impl Complaining {
         }
     }
 
-    async fn complain(&self) -> Infallible {
+    /// Completes when a later process of this one's name leads.
+    async fn complain(&self) -> Left {
         let (mut silence, mut is_newcomer) = (Silence::default(), true);
         let (complaints, name) = (self.system.complaints(), &self.peers.own.name);
         loop {
             self.pass(1).await;
+            let own = &self.peers.own;
+            match self.peers.leader.borrow().as_ref() {
+                // It is about to lead.
+                Some(leader) if leader.incarnation.0 == own.incarnation => continue,
+                Some(leader) if leader.name == *name && leader.times.started_at > own.started_at => {
+                    return Left::replaced(own);
+                }
+                _ => {}
+            }
             let is_reached = self.reached.swap(false, Ordering::Relaxed);
             is_newcomer &= !is_reached;
             let Some(term) = silence.after_lease(self.term(), is_reached) else { continue };
@@ -71,6 +83,9 @@ impl Complaining {
                 return None;
             }
         };
+        if complaining.contains_key(&self.peers.own.name) {
+            return Some(Left::replaced(&self.peers.own));
+        }
         let names = self.peers.members.lock().outnumbered_by(complaining, self.clock.now())?;
         Some(Left::Unreached { names: names.join(", "), urls: self.peers.own.peer_urls.join(", ") })
     }

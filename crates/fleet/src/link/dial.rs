@@ -1,0 +1,54 @@
+//! From a URL to a connection of TCP.
+
+use std::io;
+use std::net::SocketAddr;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::net::{TcpStream, lookup_host};
+
+use super::PeerUrl;
+
+/// So many addresses of a name are tried.
+const ADDRESSES_MAX: usize = 8;
+
+pub(super) async fn addresses_of(url: &PeerUrl) -> Result<Vec<SocketAddr>, String> {
+    let found = lookup_host((url.host(), url.port())).await.map_err(|error| error.to_string())?;
+    Ok(found.take(ADDRESSES_MAX).collect())
+}
+
+/// A connection to whichever address takes one first. All at once: a network that drops IPv6 says nothing of it.
+pub(super) async fn first_of(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let mut tries: FuturesUnordered<_> = addresses.iter().copied().map(TcpStream::connect).collect();
+    let mut last = io::Error::other("its name has no address");
+    while let Some(tried) = tries.next().await {
+        match tried {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    fn bound() -> TcpSocket {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket
+    }
+
+    #[tokio::test]
+    async fn an_address_that_refuses_or_is_silent_keeps_nobody_from_the_next() {
+        let (refuses, silent) = (bound(), bound().listen(1).unwrap());
+        let serves = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let all = [silent.local_addr(), refuses.local_addr(), serves.local_addr()].map(Result::unwrap);
+        // Linux lets one more wait than it was told, and then says nothing.
+        let _waiting = [first_of(&all[..1]).await.unwrap(), first_of(&all[..1]).await.unwrap()];
+        assert_eq!(first_of(&all).await.unwrap().peer_addr().unwrap(), all[2]);
+        assert_eq!(first_of(&all[1..2]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    }
+}
