@@ -59,6 +59,16 @@ func TestAFleetWhoseEngineFailsWhilePartitionsAreSplitAndMoved(t *testing.T) {
 	})
 }
 
+// Each of these transactions has one partition, so that owners keep theirs; and its keys lie where the regions are split.
+func TestOwnersWhoseEngineFailsWhileRegionsAreSplitAndMoved(t *testing.T) {
+	play(t, scenario{
+		traffic:    traffic.Kubernetes,
+		fleetOn:    harness.StartTikv(t),
+		strike:     inTurn(moveRegions, failTheEngine, moveRegions, failTheEngine),
+		strikesMin: 4,
+	})
+}
+
 func TestAFleetOnARealTikvWhoseStoresDieAndSleep(t *testing.T) {
 	cluster := realCluster{harness.StartTikvCluster(t)}
 	play(t, scenario{

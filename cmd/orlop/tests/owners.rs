@@ -20,7 +20,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Clock, SystemClock};
 use bytes::Bytes;
-use clients::{free_address, get, http, pause, put, report, try_get, wanting_a_leader, watch_range, went_on};
+use clients::{
+    events_until, free_address, get, http, pause, put, report, try_get, wanting_a_leader, watch_range,
+    went_on,
+};
 use cluster::Cluster;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
@@ -84,6 +87,36 @@ async fn owns(members: &[&Member], counts: &[u64]) {
 
 fn owned(member: &Member) -> u64 {
     member.metric("orlop_partitions_owned").unwrap_or(u64::MAX)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_of_all_owners_come_to_a_server_once_however_many_watch_there() {
+    let cluster = Cluster::start();
+    let [leader, watched, other] = spread_for_long(&cluster).await;
+    let (to_watched, to_other) = (watched.connect().await, other.connect().await);
+    let start = put(&to_other, KEYS[0], "start").await.unwrap();
+    let mut watchers = Vec::new();
+    for _ in 0..100 {
+        let mut watcher = watch_range(&to_watched, "/", "0", start).await;
+        events_until(&mut watcher, |value| value == "start").await;
+        watchers.push(watcher);
+    }
+    let counted = [
+        "orlop_replica_log_reads_total",
+        "orlop_watch_history_reads_total",
+        r#"orlop_engine_read_duration_seconds_count{call="get_many"}"#,
+    ];
+    let reads = || counted.map(|name| watched.metric(name).unwrap());
+    let (before, mut written) = (reads(), Vec::new());
+    for (number, key) in KEYS.iter().cycle().take(60).enumerate() {
+        let value = number.to_string();
+        written.push((put(&to_other, key, &value).await.unwrap(), value));
+    }
+    for watcher in &mut watchers {
+        assert_eq!(events_until(watcher, |value| value == "59").await, written);
+    }
+    assert_eq!(reads(), before, "nothing is read for them");
+    assert_eq!(leader.metric("orlop_leader_followers"), Some(2), "and each server has one stream");
 }
 
 #[tokio::test(flavor = "multi_thread")]

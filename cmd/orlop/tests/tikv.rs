@@ -230,12 +230,35 @@ async fn who_leads_has_tikv_forget_old_versions() {
     let Some(cluster) = Cluster::with_faults() else { return };
     let (endpoints, prefix) = (cluster.endpoints(), cluster.prefix());
     let flags = [FREE_PORT, FREE_PEER_PORT, "--engine=tikv", &endpoints, &prefix, "--tikv-gc-lifetime=1m"];
-    let mut server = Program::start(&flags);
-    ready(&server.address()).await;
+    let mut first = Program::start(&flags);
+    ready(&first.address()).await;
+    let mut successor = Program::start(&flags);
+    ready(&successor.address()).await;
+    first.signal(Signal::KILL);
+    first.end();
     // The first time is half of the lifetime away.
-    while cluster.admin("/safepoint") == "0" {
+    let before = cluster.admin("/safepoint");
+    while cluster.admin("/safepoint") == before {
         pause().await;
     }
+}
+
+#[tokio::test]
+async fn a_server_and_a_command_reach_tikv_by_tls() {
+    if Cluster::rules_out("certificates of its own") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(&["--tls", dir.path().to_str().unwrap()]);
+    let files =
+        ["ca", "cert", "key"].map(|kind| format!("--tikv-{kind}-file={}/{kind}.pem", dir.path().display()));
+    let store = ["--engine=tikv", &cluster.endpoints(), &cluster.prefix(), &files[0], &files[1], &files[2]];
+    let mut server = Program::start(&[&[FREE_PORT, FREE_PEER_PORT][..], &store].concat());
+    let address = server.address();
+    ready(&address).await;
+    put(&connect(&address).await, "by-tls", "1").await.unwrap();
+    let log = output(&[&["log"][..], &store].concat(), &[]);
+    assert!(log.status.success() && text(&log.stdout).lines().count() > 0, "{}", text(&log.stderr));
 }
 
 #[tokio::test]

@@ -3,6 +3,9 @@ package differential
 import (
 	"context"
 	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -69,7 +72,22 @@ func startPair(t *testing.T, setup Setup) *pair {
 	if setup.Fleet {
 		p.orlop.meet(t)
 	}
+	if setup.Splits != "" {
+		p.orlop.mustBeSplitAt(t, strings.Split(setup.Splits, ","))
+	}
 	return p
+}
+
+// mustBeSplitAt fails unless partitions begin at these keys: with a single one everything would be answered alike too.
+func (s *side) mustBeSplitAt(t *testing.T, keys []string) {
+	t.Helper()
+	orlop := harness.Binary(t, harness.OrlopBin)
+	list, err := exec.CommandContext(t.Context(), orlop, "partition", "list", "--endpoints", s.store.Endpoint).CombinedOutput()
+	for _, key := range keys {
+		if err != nil || !slices.Contains(strings.Fields(string(list)), key) {
+			t.Fatalf("no partition begins at %q: %v\n%s", key, err, list)
+		}
+	}
 }
 
 func newSide(t *testing.T, name string, store *harness.Store) *side {

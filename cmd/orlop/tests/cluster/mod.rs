@@ -40,10 +40,15 @@ impl Cluster {
 
     /// One of the test's own, with its PD at this address.
     pub fn start_at(pd: &str) -> Cluster {
+        Cluster::start_with(&["--pd-addr", pd])
+    }
+
+    /// One of the test's own, with these flags of `tikv-server`.
+    pub fn start_with(flags: &[&str]) -> Cluster {
         let program = std::env::var_os("ORLOP_TIKV_SERVER")
             .expect("ORLOP_TIKV_SERVER names the program: run `cargo xtask test --only unit`");
         let mut command = Command::new(program);
-        command.args(["--tied", "--pd-addr", pd]);
+        command.arg("--tied").args(flags);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().unwrap();
         let tie = child.stdin.take().unwrap();

@@ -36,6 +36,7 @@ const (
 	splitsVariable = "FLEET_SPLITS"
 	ownersVariable = "FLEET_OWNERS"
 	pdVariable     = "FLEET_PD"
+	splitsFlag     = "--initial-partition-splits"
 	// A server is ready in well under a second; the rest is room for a busy machine.
 	readyDeadline = 5 * time.Minute
 	// The suites expect the one that leads to stay, however busy the machine is.
@@ -74,7 +75,10 @@ func run(args []string) (int, error) {
 	}
 
 	common := append(without(args, dropped), "--engine", "tikv", "--pd-endpoints", pd, "--leader-lease", leaderLease,
-		"--key-prefix", fmt.Sprintf("orlop-test/%016x/", rand.Uint64()), "--initial-partition-splits", cmp.Or(os.Getenv(splitsVariable), "none"))
+		"--key-prefix", fmt.Sprintf("orlop-test/%016x/", rand.Uint64()))
+	if !slices.Contains(common, splitsFlag) {
+		common = append(common, splitsFlag, cmp.Or(os.Getenv(splitsVariable), "none"))
+	}
 	if owners := os.Getenv(ownersVariable); owners != "" {
 		common = append(common, "--partition-owners", owners)
 	}
