@@ -253,7 +253,7 @@ impl Pd {
         let leader = self.leader_among(&others, &security).await.map_err(|_| failure)?;
         warn!(
             members = self.members.lock().join(","),
-            "none of --pd-endpoints answers, but another member of PD: name these, or this server cannot start again"
+            "another member of PD has named its leader, and none of --pd-endpoints: if they are gone, name these for the next start"
         );
         Ok(leader)
     }

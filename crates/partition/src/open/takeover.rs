@@ -8,7 +8,7 @@ use engine::{Batch, BatchClass, CommitError, ReadError};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use model::Revision;
 use tokio::sync::oneshot;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::{OpenFailure, Opening};
 use crate::error::ReadFailure;
@@ -226,6 +226,13 @@ impl Opening {
                 if whose == leader.incarnation {
                     leader.times = times;
                 }
+            }
+            if self.leadership.lease().is_some_and(|own| own.length < leader.times.lease) {
+                warn!(
+                    leader = leader.name,
+                    lease = ?leader.times.lease,
+                    "the leader has a longer --leader-lease than this server: if it dies, nobody leads for so long"
+                );
             }
             info!(leader = leader.name, term = leader.epoch.0, "another server leads the store");
             self.role.saw(leader);

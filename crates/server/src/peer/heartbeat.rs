@@ -24,9 +24,11 @@ use probing::Probing;
 
 /// How often a member speaks in a lease: one message may be late or lost.
 const BEATS_PER_LEASE: u32 = 4;
-/// How often in a row a member hears that it belongs elsewhere before it believes so: the address of a leader that died
-/// may have been given to another cluster's server, and then somebody else leads within a lease.
-const WRONG_CLUSTER_MAX: u32 = 3 * BEATS_PER_LEASE;
+/// For so many leases a member hears that it belongs elsewhere before it believes so: the address of a leader that died
+/// may have been given to another cluster's server, and then somebody else leads within one.
+const WRONG_CLUSTER_LEASES: u32 = 3;
+/// And so often in a row, though it may have slept in between.
+const WRONG_CLUSTER_MAX: u32 = WRONG_CLUSTER_LEASES * BEATS_PER_LEASE;
 /// How long a goodbye may take: nobody depends on it.
 const GOODBYE_TIME_MAX: Duration = Duration::from_millis(200);
 /// How long an answer about the server's state waits for what the leader says of alarms.
@@ -68,12 +70,29 @@ impl Left {
     }
 }
 
+/// This server's lease and the leader's, which differ while the setting is changed.
+struct Leases {
+    /// The leader may go by this when it decides who lives, and who complains.
+    shorter: Duration,
+    /// Nobody takes over before this is over.
+    longer: Duration,
+}
+
+impl Leases {
+    fn of(peers: &Peers) -> Leases {
+        let own = peers.fleet.leader_lease;
+        let of_leader = peers.leader.borrow().as_ref().map(|leader| leader.times.lease);
+        let other = of_leader.filter(|lease| !lease.is_zero()).unwrap_or(own);
+        Leases { shorter: own.min(other), longer: own.max(other) }
+    }
+}
+
 pub(crate) struct Heartbeat {
     peers: Arc<Peers>,
     system: System,
     clock: Arc<dyn Clock>,
-    /// How often in a row the leader said that it serves another store.
-    wrong_cluster: u32,
+    /// Since when, and how often in a row, the leader has said that it serves another store.
+    wrong_cluster: Option<(Duration, u32)>,
     /// Where this member stands in the leader's list, for [`super::follow::Following`].
     rank: Arc<AtomicU32>,
     /// The leader has answered, for [`Complaining`].
@@ -86,7 +105,7 @@ impl Heartbeat {
         clock: Arc<dyn Clock>,
         rank: Arc<AtomicU32>,
     ) -> Heartbeat {
-        Heartbeat { peers, system, clock, wrong_cluster: 0, rank, reached: Arc::default() }
+        Heartbeat { peers, system, clock, wrong_cluster: None, rank, reached: Arc::default() }
     }
 
     pub(crate) async fn run(mut self, engine: Arc<dyn Engine>, shutdown: Shutdown) -> Result<(), Left> {
@@ -123,7 +142,7 @@ impl Heartbeat {
         let mut link = self.peers.standing.link.clone();
         let mut leading = self.peers.standing.leading();
         loop {
-            let interval = self.lease() / BEATS_PER_LEASE;
+            let interval = Leases::of(&self.peers).shorter / BEATS_PER_LEASE;
             let next = self.clock.now() + interval;
             if let Err(left) = self.beat(interval).await {
                 return left;
@@ -136,13 +155,6 @@ impl Heartbeat {
                 () = self.clock.sleep_until(next) => {}
             }
         }
-    }
-
-    /// The leader takes for dead whom it has not heard within its own lease, which may be the shorter one while that is changed.
-    fn lease(&self) -> Duration {
-        let own = self.peers.fleet.leader_lease;
-        let of_leader = self.peers.leader.borrow().as_ref().map(|leader| leader.times.lease);
-        of_leader.filter(|lease| !lease.is_zero()).map_or(own, |lease| lease.min(own))
     }
 
     async fn beat(&mut self, time_max: Duration) -> Result<(), Left> {
@@ -185,7 +197,7 @@ impl Heartbeat {
 
     fn judge(&mut self, refusal: Refusal, found: u64, leader: &fleet::Peer) -> Result<(), Left> {
         if refusal != Refusal::WrongCluster {
-            self.wrong_cluster = 0;
+            self.wrong_cluster = None;
         }
         let fleet::Peer { name, url, .. } = leader;
         match refusal {
@@ -196,14 +208,17 @@ impl Heartbeat {
                 Ok(())
             }
             Refusal::WrongCluster => {
-                self.wrong_cluster += 1;
+                let now = self.clock.now();
+                let (since, count) = self.wrong_cluster.get_or_insert((now, 0));
+                *count += 1;
+                let lasts = now >= *since + Leases::of(&self.peers).longer * WRONG_CLUSTER_LEASES;
                 let own = self.peers.cluster_id;
                 let problem = format!(
                     "the leader {name} is said to listen on {url}, but a server of cluster {found:016x} answers \
                      there, and this is cluster {own:016x}: give each server --advertise-peer-urls of its own, \
                      under which the others reach it"
                 );
-                if self.wrong_cluster > WRONG_CLUSTER_MAX {
+                if lasts && *count > WRONG_CLUSTER_MAX {
                     return Err(Left::Refused(problem));
                 }
                 warn!(problem, "the leader cannot be reached");

@@ -123,7 +123,10 @@ mod tests {
         let file = dir.path().join("all.pem");
         let renew = || {
             let own = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
-            fs::write(&file, own.cert.pem() + &own.signing_key.serialize_pem()).unwrap();
+            // Another file: the time of a change may be too coarse to tell two apart.
+            let new = dir.path().join("new.pem");
+            fs::write(&new, own.cert.pem() + &own.signing_key.serialize_pem()).unwrap();
+            fs::rename(new, &file).unwrap();
         };
         renew();
         let (clock, supervisor) = (ManualClock::default(), Supervisor::default());

@@ -13,7 +13,7 @@ use layout::log::Epoch;
 use partition::System;
 use tracing::debug;
 
-use super::{Left, Peers};
+use super::{Leases, Left, Peers};
 
 /// A server complains when the leader has not answered for so many leases: an ordinary change of leaders takes one and a moment.
 const SILENT_LEASES: u32 = 2;
@@ -96,7 +96,7 @@ impl Complaining {
     }
 
     async fn pass(&self, leases: u32) {
-        self.clock.sleep_until(self.clock.now() + self.peers.fleet.leader_lease * leases).await;
+        self.clock.sleep_until(self.clock.now() + Leases::of(&self.peers).shorter * leases).await;
     }
 }
 
