@@ -216,7 +216,7 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
         Play::WatchIdle,
     );
     let about = "watches that begin in the past";
-    add("old watches", about, &["watch-start/1c"], 512, Play::WatchStart);
+    add("old watches", about, &watches::PAST_ROWS, 512, Play::WatchStart);
     let about = "updates while many keys expire";
     for (row, lease_keys) in history::EXPIRY_ROWS {
         add(row, about, &[row], 512, Play::Expiry { row, lease_keys });

@@ -5,7 +5,6 @@ mod child;
 pub(crate) mod floor;
 mod tls;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -212,17 +211,21 @@ impl Running {
         Ok(())
     }
 
-    /// Waits until every server owns some of the partitions.
+    /// Waits until no partition has to move any more: each server has as many as the first one, which leads, or one more.
     async fn spread(&self) -> Result<(), Error> {
         let deadline = SystemClock.now() + START_TIME_MAX;
         loop {
             let partitions = self.partitions().await?;
-            let owners: BTreeSet<&str> = partitions.iter().map(|one| one.owner.as_str()).collect();
-            if owners.len() == self.front.len() && !owners.contains("") {
+            let owned_by = |number| partitions.iter().filter(|one| one.owner == server_name(number)).count();
+            let (owned, share): (Vec<_>, _) = ((0..self.front.len()).map(owned_by).collect(), owned_by(0));
+            let is_even = owned.iter().all(|count| (share..=share + 1).contains(count));
+            if is_even && owned.iter().sum::<usize>() == partitions.len() {
                 return Ok(());
             }
             if SystemClock.now() > deadline {
-                return Err(format!("the partitions are not spread over all servers: {owners:?}").into());
+                return Err(
+                    format!("the partitions are not spread evenly over the servers: {owned:?}").into()
+                );
             }
             SystemClock.sleep_until(SystemClock.now() + START_POLL).await;
         }

@@ -162,19 +162,20 @@ machine has 2 cores; built by `cargo xtask dist`, medians of three rounds with 2
 | a server that does not lead | a read of the newest | {read:.0} |
 | the leader | being asked for that | {ask:.0} |
 
-With one client, and so batches of one write, everything costs ten to twenty times as much.
+With one client, and so batches of one write, everything costs some ten times as much. **The machine's pace changes**: the run before this one
+had about two thirds of these costs, and half for a read and an event.
 
 ## Several servers on one machine
 
-300 clients that create objects of 512 B, spread over the servers and 12 partitions, three rounds. The 2 cores of the machine are also
+300 clients that create objects of 512 B, spread over the servers and 12 partitions, of which each server has its share before they begin; three rounds. The 2 cores of the machine are also
 those of the TiKV server, which takes half of them, and of the clients: so more servers do less together.
 
 | servers | creates a second | CPU µs for each: all servers | the leader | each other one |
 |---|---|---|---|---|
 {together}
 **The CPU time for a write grows with the number of servers**, because each of them follows every event, and passes on most of
-what its clients write: {times:.1} times with four servers what one takes.
-It was 3.4 times, until calls that go to another server shared messages ([ADR 0022](adr/0022-calls-go-to-others-together.md)).
+what its clients write: {times:.1} times with four servers what one takes. Calls that go to another server share messages
+([ADR 0022](adr/0022-calls-go-to-others-together.md)).
 
 ## Where it ends
 

@@ -38,10 +38,6 @@ const HEAD: &str = "\
 ";
 
 fn line(results: &Results, row: &str, system: &str) -> String {
-    let median = |number: &dyn Fn(&Measurement) -> Option<f64>| {
-        results.spread(row, system, number).map(|spread| spread.median)
-    };
-    let whole = |number: Option<f64>| number.map_or_else(dash, |number| format!("{number:.0}"));
     let with_spread = |number: &dyn Fn(&Measurement) -> Option<f64>, digits: usize| {
         results.spread(row, system, number).map_or_else(dash, |spread| {
             format!("{:.digits$} ({:.digits$}–{:.digits$})", spread.median, spread.min, spread.max)
@@ -60,9 +56,9 @@ fn line(results: &Results, row: &str, system: &str) -> String {
         millis(&|measured| measured.p99_us),
         millis(&|measured| measured.p999_us),
         with_spread(&|measured| Some(measured.generator_cpu_us), 1),
-        whole(median(&|measured| measured.rss_mib)),
-        whole(median(&|measured| measured.rss_extra_mib)),
-        whole(median(&|measured| measured.written_bytes)),
+        with_spread(&|measured| measured.rss_mib, 0),
+        with_spread(&|measured| measured.rss_extra_mib, 0),
+        with_spread(&|measured| measured.written_bytes, 0),
         more(results, row, system),
     )
 }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::Stage;
 use super::objects::{MANY, Objects, creating, reading};
+use super::pods::probing;
 use crate::connection::{Error, Link};
 use crate::drive::Pace;
 use crate::requests::PODS;
@@ -20,10 +21,11 @@ const WRITES: [(&str, usize, usize, usize); 4] = [
     ("fleet/at-owner-1c", 1, OTHER, OTHER),
 ];
 const READS: &str = "fleet/get";
+const PROBES: &str = "fleet/probe";
 
 /// All rows.
 pub(super) fn rows() -> Vec<&'static str> {
-    WRITES.iter().map(|(row, ..)| *row).chain([READS]).collect()
+    WRITES.iter().map(|(row, ..)| *row).chain([READS, PROBES]).collect()
 }
 
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
@@ -42,5 +44,6 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     }
     let work = reading(stage, &objects, Pace::full(MANY, stage.scale.phase), false);
     stage.measure(READS, work).await?;
+    stage.measure(PROBES, probing(&stage.link.clone(), stage.scale.phase)).await?;
     Ok(())
 }

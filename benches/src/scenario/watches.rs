@@ -21,6 +21,8 @@ const WRITERS: usize = 8;
 const STREAMS_MAX: usize = 100;
 /// Updates that are there before a watch begins in the past, at the least; it also takes as long as a phase.
 const PAST_OBJECTS: u64 = 5000;
+/// While Orlop has those events in memory, and after a restart, when it reads them in its log.
+pub(super) const PAST_ROWS: [&str; 2] = ["watch-start/1c", "watch-start/restarted"];
 /// Objects that are updated in turn while they are watched.
 const UPDATED_OBJECTS: u64 = 1000;
 
@@ -213,14 +215,25 @@ async fn read(mut stream: Stream, delivered: &Delivered) -> Result<(), Error> {
 /// One client that watches from an old revision to the newest, again and again. An operation is an event, a latency is
 /// that of a whole watch.
 pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
-    let row = "watch-start/1c";
-    if !stage.running.system.is_store() || !stage.wants(row) {
+    if !stage.running.system.is_store() {
         return Ok(());
     }
     let objects = fill(stage, OTHERS, PAST_OBJECTS, value_bytes).await?;
     let from = objects.newest() + 1;
     updating(stage, &objects, Pace::full(100, stage.scale.phase)).await?;
-    let newest = objects.newest();
+    let [in_memory, restarted] = PAST_ROWS;
+    catch_up(stage, in_memory, from, objects.newest()).await?;
+    if !stage.running.can_restart() {
+        stage.note(restarted, "it cannot be restarted");
+    } else if stage.wants(restarted) {
+        stage.restart(false).await?;
+        catch_up(stage, restarted, from, objects.newest()).await?;
+    }
+    Ok(())
+}
+
+/// One watch after the other, each of the events from one revision through the newest.
+async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, newest: i64) -> Result<(), Error> {
     let link = stage.link.clone();
     let operation = move |turn: Turn| async move {
         let link = &turn.link;
