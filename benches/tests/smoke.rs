@@ -60,7 +60,8 @@ async fn the_floor_and_orlop_are_measured_side_by_side_and_compared_with_an_earl
     let url = app.listen_urls().next().unwrap().to_string();
     let running = app.start();
 
-    let rows = "create/512b-16c,update/512b-16c,get/512b-16c,delete/512b-16c,kubebrain,watch/10,watch-start";
+    let rows =
+        "create/512b-16c,update/512b-16c,get/512b-16c,delete/512b-16c,kubebrain,watch/10,watch-start/1c";
     let result = results.path().join("result.json");
     let arguments: Vec<String> = [
         "--quick",
