@@ -16,6 +16,16 @@ pub trait Clock: Send + Sync + 'static {
     fn sleep_until(&self, deadline: Duration) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 }
 
+/// What `work` comes to, unless `clock` reaches `deadline` before: then it is dropped. What is done counts, however late.
+pub async fn before<T>(clock: &dyn Clock, deadline: Duration, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        done = work => Some(done),
+        // Begun when it is waited for: much of what comes here is there at once.
+        () = async { clock.sleep_until(deadline).await } => None,
+    }
+}
+
 /// The machine's clock: `CLOCK_BOOTTIME`, which a suspend does not stop (a lease must not live longer because
 /// its holder slept).
 #[derive(Clone, Copy, Debug, Default)]

@@ -14,7 +14,7 @@ mod random;
 mod tasks;
 mod trace;
 
-pub use clock::{Clock, ManualClock, SystemClock, time_of_day};
+pub use clock::{Clock, ManualClock, SystemClock, before, time_of_day};
 pub use long_work::without_holding_up;
 pub use others_first::OthersFirst;
 pub use outbox::{Connected, Outbox, outbox};

@@ -1,7 +1,8 @@
 use std::future::Future;
 use std::time::Duration;
 
-use base::Clock;
+use base::{Clock, before};
+use futures_util::FutureExt;
 use tikv_client::Error;
 
 use crate::error::busy;
@@ -36,13 +37,8 @@ impl<'c> Tries<'c> {
     }
 
     /// Runs `work`, and drops it when the time is up.
-    pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, TimeIsUp> {
-        tokio::select! {
-            // What is done counts, however late.
-            biased;
-            output = work => Ok(output),
-            () = self.clock.sleep_until(self.deadline) => Err(TimeIsUp),
-        }
+    pub(crate) fn run<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T, TimeIsUp>> {
+        before(self.clock, self.deadline, work).map(|done| done.ok_or(TimeIsUp))
     }
 
     /// Runs one try of `work`, and drops it after [`TRY_TIME_MAX`], or when the time is up.

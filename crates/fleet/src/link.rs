@@ -14,7 +14,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::{Clock, OthersFirst, Shutdown, Supervisor, TaskKind};
+use base::{Clock, OthersFirst, Shutdown, Supervisor, TaskKind, before};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body::Body;
@@ -316,9 +316,9 @@ where
     async fn find_and_connect(&self, peer: &Peer) -> Result<Connected<B>, String> {
         let origin: PeerUrl = peer.url.parse().map_err(|error: PeerUrlError| error.to_string())?;
         let clock = self.settings.clock.as_ref();
-        let looked_up = within(clock, LOOK_UP_TIME_MAX, dial::addresses_of(&origin)).await;
+        let looked_up = before(clock, clock.now() + LOOK_UP_TIME_MAX, dial::addresses_of(&origin)).await;
         let addresses = looked_up.ok_or("no name server answers")??;
-        within(clock, CONNECT_TIME_MAX, self.connect(peer, origin, &addresses))
+        before(clock, clock.now() + CONNECT_TIME_MAX, self.connect(peer, origin, &addresses))
             .await
             .ok_or("it does not answer")?
     }
@@ -353,14 +353,6 @@ where
             *state = State { connection: None, trouble: trouble.to_owned() };
             is_news
         })
-    }
-}
-
-async fn within<T>(clock: &dyn Clock, time: Duration, work: impl Future<Output = T>) -> Option<T> {
-    tokio::select! {
-        biased;
-        done = work => Some(done),
-        () = clock.sleep_until(clock.now() + time) => None,
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::{Clock, PlantedBug, is_planted};
+use base::{Clock, PlantedBug, before, is_planted};
 use bytes::Bytes;
 use fleet::Unsent;
 use http::request::Parts;
@@ -237,7 +237,8 @@ impl Forwarding<'_> {
         (connection, late): (&Connection, Duration),
     ) -> Result<Option<Response<Body>>, Status> {
         let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
-        let Some(room) = self.within(late, self.peers.room.take(&connection.shared.share, body.len())).await
+        let Some(room) =
+            before(self.clock, late, self.peers.room.take(&connection.shared.share, body.len())).await
         else {
             self.tell_of_lateness(head, connection, "a call was not sent: too many wait for another server");
             return Err(EtcdError::Unhealthy.into());
@@ -248,7 +249,7 @@ impl Forwarding<'_> {
         let sent = match may_take_long {
             // An end that is not there shows in the connection.
             true => sending.await,
-            false => match self.within(late, sending).await {
+            false => match before(self.clock, late, sending).await {
                 Some(sent) => sent,
                 None => {
                     self.tell_of_lateness(head, connection, "another server has not answered in time");
@@ -366,20 +367,9 @@ impl Forwarding<'_> {
         trace::pass_on(headers);
     }
 
-    /// What `work` comes to, unless it takes too long.
-    async fn within<T>(&self, late: Duration, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            // An outcome that is there counts, however late.
-            biased;
-            done = work => Some(done),
-            // Begun when it is waited for: most of what comes here is there at once.
-            () = async { self.clock.sleep_until(late).await } => None,
-        }
-    }
-
-    /// As [`Forwarding::within`], for what comes before anything was sent: too late is certainly not done.
+    /// As [`before`], for what comes before anything was sent: too late is certainly not done.
     async fn in_time<T>(&self, late: Duration, work: impl Future<Output = T>) -> Result<T, Status> {
-        self.within(late, work).await.ok_or_else(|| {
+        before(self.clock, late, work).await.ok_or_else(|| {
             warn!(reason = self.peers.standing.link.trouble(), "a call found no leader in time");
             EtcdError::Unhealthy.into()
         })
