@@ -775,8 +775,8 @@ async fn the_lease_can_be_changed_server_by_server() {
     let term = leader.status().await.raft_term;
     let hasty = Member::start_with(&cluster, "b", &["--leader-lease=2s"]);
     let slow = Member::start_with(&cluster, "c", &["--leader-lease=600s"]);
-    // Two heartbeats of the leader, between which it is silent for more than two of the short leases; and at its own pace
-    // the slow one would take minutes to speak so often.
+    // While the slow one speaks four times, the leader is silent for more than two of the short leases, again and again. At its
+    // own pace the slow one would take minutes for that.
     let heard = "etcd_network_peer_round_trip_time_seconds_count";
     let beats = || {
         let (_, metrics) = http(&slow.address, "/metrics");

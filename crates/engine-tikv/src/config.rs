@@ -122,6 +122,7 @@ mod tests {
         assert_eq!(twice.check(), Err(ConfigError::EndpointTwice("a:1".into())));
         let short = Config { gc_lifetime: Duration::from_secs(59), ..Config::new(vec!["a:1".into()]) };
         assert_eq!(short.check(), Err(ConfigError::GcLifetime(Duration::from_secs(59))));
+        assert_eq!(Config::new(vec!["a:1".into()]).check(), Ok(()));
         let ipv6 = Config::new(vec!["[::1]:1".into()]);
         assert_eq!(ipv6.check(), Ok(()));
         let tls = Some(Tls { ca_file: "a".into(), cert_file: "b".into(), key_file: "c".into() });

@@ -6,10 +6,9 @@ use async_trait::async_trait;
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, Usage, Write};
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use thiserror::Error;
-
-use futures_util::FutureExt;
 
 use crate::client::Client;
 use crate::config::{Config, ConfigError};

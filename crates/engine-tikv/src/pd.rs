@@ -283,7 +283,7 @@ impl Pd {
                 Err(PdError(reason)) => reasons.push(format!("{endpoint}: {reason}")),
             }
         }
-        // Who logs it tells only what is news.
+        // The same text each time, whoever has failed first.
         reasons.sort();
         Err(PdError(reasons.join("; ")))
     }
