@@ -1,61 +1,72 @@
 package server
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
 	"strconv"
+	"time"
 )
 
 // Usage lists the side door's requests, for people.
 const Usage = `  /split?key=K                    a region begins at K
   /region?key=K                   the id of K's region
-  /transfer?region=ID             the next peer leads it
+  /transfer?region=ID             the next store leads it
   /stop?region=ID                 the store that leads it is gone for good, and PD names it until /transfer
+  /remove?region=ID               as /stop, and PD does not know that store any more
   /second                         a second address of PD, which names second addresses of the stores
   /cut?region=ID                  as /stop, only for who was given that address
-  /regions                        all of them
-  /advance?ms=N                   PD's clock moves on
-  /safepoint                      below which timestamp old versions are forgotten
-  /pd9                            PD keeps safe points as from 9.0 on
-  /async?key=K                    a lock on K is listed as that of an async commit
+  /advance?ms=N                   PD's clock moves on; in front of another cluster that is waited for
   /member?url=URL                 PD names a second member, which is whatever listens there
   /silence                        whoever gets timestamps hears nothing more, unless it connects anew
   /inject?method=M&kind=K[&count=N][&skip=N][&ms=N][&region=ID]
                                   the next N calls of M (KvPrewrite, KvCommit, KvGet, ...) meet K:
-                                  busy notleader epoch regionnotfound diskfull refuse lose delay hang stall
+                                  busy notleader epoch regionnotfound diskfull noregion refuse lose delay hang stall
   /counts                         how often each method was called since /clear
   /unmet                          how many calls the faults in force are still to hit
   /clear                          no faults, counts from 0
+Not in front of another cluster:
+  /regions                        all of them
+  /safepoint                      below which timestamp old versions are forgotten
+  /pd9                            PD keeps safe points as from 9.0 on
+  /async?key=K                    a lock on K is listed as that of an async commit
 `
 
-// admin answers the side door's requests, which are all GET, so that they can be typed into a browser.
-func (c *cluster) admin() http.Handler {
+// sideDoor answers requests that are all GET, so that they can be typed into a browser.
+func (s *Server) sideDoor() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("/split", func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprint(w, c.split([]byte(r.FormValue("key"))).GetId())
+	mux.HandleFunc("/split", ofKey(s.backend.split))
+	mux.HandleFunc("/region", ofKey(s.backend.region))
+	mux.HandleFunc("/transfer", ofRegion(s.backend.transfer))
+	mux.HandleFunc("/stop", ofRegion(func(id uint64) error { return s.stopLeader(id, s.first, s.second) }))
+	mux.HandleFunc("/remove", ofRegion(s.removeLeader))
+	mux.HandleFunc("/second", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, s.second.pd) })
+	mux.HandleFunc("/cut", ofRegion(func(id uint64) error { return s.stopLeader(id, s.second) }))
+	mux.HandleFunc("/member", func(_ http.ResponseWriter, r *http.Request) { s.faults.follower.Store(new(r.FormValue("url"))) })
+	mux.HandleFunc("/silence", func(http.ResponseWriter, *http.Request) { s.faults.silenced.Add(1) })
+	mux.HandleFunc("/advance", s.advance)
+	mux.HandleFunc("/inject", s.inject)
+	mux.HandleFunc("/counts", func(w http.ResponseWriter, r *http.Request) {
+		s.faults.mu.Lock()
+		defer s.faults.mu.Unlock()
+		_ = json.NewEncoder(w).Encode(s.faults.counts)
 	})
-	mux.HandleFunc("/region", func(w http.ResponseWriter, r *http.Request) {
-		region, _, _, _ := c.regions.GetRegionByKey(regionKey([]byte(r.FormValue("key"))))
-		fmt.Fprint(w, region.GetId())
-	})
-	mux.HandleFunc("/transfer", ofRegion(c.transfer))
-	mux.HandleFunc("/stop", ofRegion(func(id uint64) bool { return c.stop(id, c.first) && c.stop(id, c.second) }))
-	mux.HandleFunc("/second", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, c.second.pd) })
-	mux.HandleFunc("/cut", ofRegion(func(id uint64) bool { return c.stop(id, c.second) }))
+	mux.HandleFunc("/unmet", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, s.faults.unmet()) })
+	mux.HandleFunc("/clear", func(w http.ResponseWriter, r *http.Request) { s.faults.clear() })
+	if own, ok := s.backend.(*cluster); ok {
+		own.answerOn(mux)
+	}
+	return mux
+}
+
+// answerOn adds the requests that reach into the cluster itself.
+func (c *cluster) answerOn(mux *http.ServeMux) {
 	mux.HandleFunc("/regions", func(w http.ResponseWriter, r *http.Request) {
 		for _, region := range c.regions.ScanRegions(nil, nil, 0) {
 			fmt.Fprintf(w, "%d %q %q leader=%d\n",
 				region.Meta.Id, region.Meta.StartKey, region.Meta.EndKey, region.Leader.GetId())
 		}
-	})
-	mux.HandleFunc("/advance", func(w http.ResponseWriter, r *http.Request) {
-		numbers, err := readNumbers(r, "ms")
-		if err != nil {
-			http.Error(w, err.Error(), http.StatusBadRequest)
-			return
-		}
-		c.clock.advance(numbers["ms"])
 	})
 	mux.HandleFunc("/safepoint", func(w http.ResponseWriter, _ *http.Request) {
 		c.gc.mu.Lock()
@@ -68,35 +79,68 @@ func (c *cluster) admin() http.Handler {
 		c.gc.asPD9 = true
 	})
 	mux.HandleFunc("/async", func(_ http.ResponseWriter, r *http.Request) { c.asyncKeys.Store(r.FormValue("key"), true) })
-	mux.HandleFunc("/member", func(_ http.ResponseWriter, r *http.Request) { c.follower.Store(new(r.FormValue("url"))) })
-	mux.HandleFunc("/silence", func(http.ResponseWriter, *http.Request) { c.silenced.Add(1) })
-	mux.HandleFunc("/inject", c.inject)
-	mux.HandleFunc("/counts", func(w http.ResponseWriter, r *http.Request) {
-		c.faults.mu.Lock()
-		defer c.faults.mu.Unlock()
-		_ = json.NewEncoder(w).Encode(c.faults.counts)
-	})
-	mux.HandleFunc("/unmet", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, c.faults.unmet()) })
-	mux.HandleFunc("/clear", func(w http.ResponseWriter, r *http.Request) { c.faults.clear() })
-	return mux
+}
+
+// stopLeader ends the store that leads the region, for who comes in at these entrances.
+func (s *Server) stopLeader(region uint64, at ...*entrance) error {
+	store, err := s.backend.leader(region)
+	if err != nil {
+		return err
+	}
+	for _, entrance := range at {
+		entrance.stores[store].stop()
+	}
+	return nil
+}
+
+// removeLeader is the end of scaling in: the store that leads the region is gone, and so is its tombstone.
+func (s *Server) removeLeader(region uint64) error {
+	store, err := s.backend.leader(region)
+	if err != nil {
+		return err
+	}
+	s.faults.removed.Store(store, true)
+	return s.stopLeader(region, s.first, s.second)
+}
+
+// ofKey answers with the id of a region for the key that is asked for.
+func ofKey(find func(context.Context, []byte) (uint64, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		id, err := find(r.Context(), []byte(r.FormValue("key")))
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusBadGateway)
+			return
+		}
+		fmt.Fprint(w, id)
+	}
 }
 
 // ofRegion does something with the region that is asked for.
-func ofRegion(do func(id uint64) bool) http.HandlerFunc {
+func ofRegion(do func(id uint64) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		numbers, err := readNumbers(r, "region")
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
-		} else if !do(uint64(numbers["region"])) {
-			http.Error(w, "there is no such region", http.StatusNotFound)
+		} else if err := do(uint64(numbers["region"])); err != nil {
+			http.Error(w, err.Error(), http.StatusNotFound)
 		}
 	}
 }
 
-func (c *cluster) inject(w http.ResponseWriter, r *http.Request) {
+func (s *Server) advance(w http.ResponseWriter, r *http.Request) {
+	numbers, err := readNumbers(r, "ms")
+	if err == nil {
+		err = s.backend.advance(time.Duration(numbers["ms"]) * time.Millisecond)
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+	}
+}
+
+func (s *Server) inject(w http.ResponseWriter, r *http.Request) {
 	numbers, err := readNumbers(r, "count", "skip", "ms", "region")
 	if err == nil {
-		err = c.faults.add(fault{
+		err = s.faults.add(fault{
 			Method:       r.FormValue("method"),
 			Kind:         r.FormValue("kind"),
 			Count:        max(numbers["count"], 1),

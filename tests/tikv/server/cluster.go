@@ -2,34 +2,61 @@ package server
 
 import (
 	"bytes"
+	"context"
+	"fmt"
 	"sync"
-	"sync/atomic"
+	"time"
 
 	"github.com/pingcap/kvproto/pkg/metapb"
+	"github.com/pingcap/kvproto/pkg/pdpb"
+	"github.com/pingcap/kvproto/pkg/tikvpb"
 	"github.com/tikv/client-go/v2/testutils"
 	"github.com/tikv/client-go/v2/util/codec"
 )
 
-// cluster is what all stores and PD share.
+// cluster is the [backend] in this process: what all its stores and PD share.
 type cluster struct {
 	client  *testutils.MockClient
 	regions *testutils.MockCluster
+	stores  []uint64
 	clock   clock
 	gc      safePoints
-	faults  faults
-	// first is where clients come in as a rule.
-	first, second *entrance
-	// follower is the URL of a second member of PD, if one was named.
-	follower atomic.Pointer[string]
-	// silenced counts how often the streams that give timestamps fell silent. Later ones speak.
-	silenced atomic.Int64
 	// asyncKeys has the keys whose locks are listed as those of async commits, which are declined here.
 	asyncKeys sync.Map
 }
 
-func newCluster(client *testutils.MockClient, regions *testutils.MockCluster) *cluster {
-	return &cluster{client: client, regions: regions, faults: faults{counts: map[string]int64{}}}
+func newCluster(data string, stores int) (*cluster, error) {
+	client, regions, _, err := testutils.NewMockTiKV(data, nil)
+	if err != nil {
+		return nil, fmt.Errorf("opening the data: %w", err)
+	}
+	c := &cluster{client: client, regions: regions}
+	c.stores, _, _, _ = testutils.BootstrapWithMultiStores(regions, stores)
+	for _, id := range c.stores {
+		// client-go finds a store by this; what clients are told is up to their entrance.
+		regions.UpdateStoreAddr(id, storeName(id))
+	}
+	return c, nil
 }
+
+func storeName(id uint64) string { return fmt.Sprintf("store-%d", id) }
+
+func (c *cluster) storeServers() map[uint64]tikvpb.TikvServer {
+	servers := map[uint64]tikvpb.TikvServer{}
+	for _, id := range c.stores {
+		servers[id] = &store{cluster: c, name: storeName(id)}
+	}
+	return servers
+}
+
+func (c *cluster) pdServer(at *entrance) pdpb.PDServer { return &pd{cluster: c, entrance: at} }
+
+func (c *cluster) advance(by time.Duration) error {
+	c.clock.advance(by.Milliseconds())
+	return nil
+}
+
+func (c *cluster) close() {}
 
 // regionKey is the form in which regions and PD know a key of a transaction.
 func regionKey(key []byte) []byte {
@@ -53,44 +80,45 @@ func within(region *metapb.Region, start, end []byte) ([]byte, []byte) {
 	return start, end
 }
 
-// split cuts the region that holds key, so that one begins there. The leader of the new one is on the next store.
-func (c *cluster) split(key []byte) *metapb.Region {
+func (c *cluster) region(_ context.Context, key []byte) (uint64, error) {
+	region, _, _, _ := c.regions.GetRegionByKey(regionKey(key))
+	return region.Id, nil
+}
+
+func (c *cluster) split(_ context.Context, key []byte) (uint64, error) {
 	at := regionKey(key)
 	region, _, _, _ := c.regions.GetRegionByKey(at)
 	if bytes.Equal(region.StartKey, at) {
-		return region
+		return region.Id, nil
 	}
 	peers := c.regions.AllocIDs(len(region.Peers))
 	leader := peers[len(c.regions.GetAllRegions())%len(peers)]
-	return c.regions.SplitRaw(region.Id, c.regions.AllocID(), at, peers, leader)
+	return c.regions.SplitRaw(region.Id, c.regions.AllocID(), at, peers, leader).Id, nil
 }
 
-// stop ends the store that leads the region, for who comes in at this entrance. PD names it until the region is
-// transferred. false: there is no such region.
-func (c *cluster) stop(id uint64, at *entrance) bool {
-	region, leader := c.regions.GetRegion(id)
-	if region == nil {
-		return false
+func (c *cluster) leader(id uint64) (uint64, error) {
+	peers, leader, err := c.peers(id)
+	if err != nil {
+		return 0, err
 	}
-	for _, peer := range region.Peers {
-		if peer.Id == leader {
-			at.stores[peer.StoreId].stop()
-		}
-	}
-	return true
+	return peers[leader].StoreId, nil
 }
 
-// transfer makes the region's next peer its leader. false: there is no such region.
-func (c *cluster) transfer(id uint64) bool {
-	region, leader := c.regions.GetRegion(id)
-	if region == nil {
-		return false
+func (c *cluster) transfer(id uint64) error {
+	peers, leader, err := c.peers(id)
+	if err == nil {
+		c.regions.ChangeLeader(id, peers[(leader+1)%len(peers)].Id)
 	}
-	for i, peer := range region.Peers {
+	return err
+}
+
+// peers are those of a region, and which of them leads.
+func (c *cluster) peers(id uint64) ([]*metapb.Peer, int, error) {
+	region, leader := c.regions.GetRegion(id)
+	for i, peer := range region.GetPeers() {
 		if peer.Id == leader {
-			c.regions.ChangeLeader(id, region.Peers[(i+1)%len(region.Peers)].Id)
-			break
+			return region.Peers, i, nil
 		}
 	}
-	return true
+	return nil, 0, fmt.Errorf("there is no region %d", id)
 }

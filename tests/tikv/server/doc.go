@@ -9,4 +9,7 @@
 //   - a request whose key lies outside its region gets an Internal error where TiKV answers KeyNotInRegion;
 //   - ServerIsBusy comes by injection alone;
 //   - real time: timestamps follow the wall clock, sockets are real, and no schedule can be replayed.
+//
+// With [Options.InFrontOf] it stores nothing and passes all calls on to a real cluster, so that the same faults can be
+// ordered there: see front.go. Regions are split for real then; PD's clock is waited for, and its safe points are out of reach.
 package server

@@ -7,10 +7,11 @@ import (
 	"reflect"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pingcap/kvproto/pkg/errorpb"
-	"github.com/pingcap/kvproto/pkg/kvrpcpb"
+	"github.com/pingcap/kvproto/pkg/pdpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -39,6 +40,7 @@ const (
 	epochNotMatch  = "epoch"          // EpochNotMatch; not executed
 	regionNotFound = "regionnotfound" // RegionNotFound; not executed
 	diskFull       = "diskfull"       // DiskFull; not executed
+	noRegion       = "noregion"       // of GetRegion alone: PD has not heard of one, as after its start
 	refuse         = "refuse"         // not executed, Unavailable
 	lose           = "lose"           // executed, Unavailable
 	delay          = "delay"          // executed after a while
@@ -48,7 +50,7 @@ const (
 
 var kinds = map[string]bool{
 	busy: true, notLeader: true, epochNotMatch: true, regionNotFound: true, diskFull: true,
-	refuse: true, lose: true, delay: true, hang: true, stall: true,
+	noRegion: true, refuse: true, lose: true, delay: true, hang: true, stall: true,
 }
 
 // faults are the rules in force, and how often each method was called.
@@ -56,11 +58,20 @@ type faults struct {
 	mu     sync.Mutex
 	rules  []*fault
 	counts map[string]int64
+	// follower is the URL of a second member of PD, if one was named.
+	follower atomic.Pointer[string]
+	// silenced counts how often the streams that give timestamps fell silent. Later ones speak.
+	silenced atomic.Int64
+	// removed has the ids of the stores that PD does not know any more.
+	removed sync.Map
 }
 
 func (f *faults) add(rule fault) error {
 	if !kinds[rule.Kind] {
 		return fmt.Errorf("there is no fault %q", rule.Kind)
+	}
+	if rule.Kind == noRegion && rule.Method != "GetRegion" {
+		return fmt.Errorf("%s is no fault of %s", rule.Kind, rule.Method)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -85,10 +96,7 @@ func (f *faults) unmet() (calls int64) {
 
 // meet counts a call and returns the fault that it meets, if it meets one.
 func (f *faults) meet(method string, request any) (fault, bool) {
-	var region uint64
-	if r, ok := request.(interface{ GetContext() *kvrpcpb.Context }); ok {
-		region = r.GetContext().GetRegionId()
-	}
+	region := contextOf(request).GetRegionId()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.counts[method]++
@@ -107,7 +115,7 @@ func (f *faults) meet(method string, request any) (fault, bool) {
 }
 
 // intercept lets each call meet its fault. A panic of the store, its way to say "not possible", becomes an error.
-func (c *cluster) intercept(
+func (f *faults) intercept(
 	ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
 ) (response any, err error) {
 	defer func() {
@@ -116,15 +124,19 @@ func (c *cluster) intercept(
 			err = status.Errorf(codes.Internal, "%s: %v", info.FullMethod, reason)
 		}
 	}()
-	if err := checkCluster(request); err != nil {
+	if to, ok := info.Server.(forwarder); ok {
+		handle = func(ctx context.Context, request any) (any, error) { return to.forward(ctx, info.FullMethod, request) }
+	} else if err := checkCluster(request); err != nil {
 		return nil, err
 	}
 	method := path.Base(info.FullMethod)
-	rule, met := c.faults.meet(method, request)
+	rule, met := f.meet(method, request)
 	if !met {
 		return handle(ctx, request)
 	}
 	switch rule.Kind {
+	case noRegion:
+		return &pdpb.GetRegionResponse{Header: &pdpb.ResponseHeader{}}, nil
 	case refuse:
 		return nil, status.Error(codes.Unavailable, "injected: not executed")
 	case lose:
@@ -132,7 +144,8 @@ func (c *cluster) intercept(
 		return nil, status.Error(codes.Unavailable, "injected: the answer is lost")
 	case delay:
 		time.Sleep(time.Duration(rule.Milliseconds) * time.Millisecond)
-		return handle(ctx, request)
+		// As one that was held up on its way: it is carried out also when its sender has gone.
+		return handle(context.WithoutCancel(ctx), request)
 	case hang:
 		_, _ = handle(ctx, request)
 		<-ctx.Done()
@@ -164,11 +177,16 @@ func regionError(rule fault) *errorpb.Error {
 // withRegionError is the method's response with nothing in it but the error. Every response of TiKV has a field of this
 // name, and no interface to set it.
 func withRegionError(server any, method string, e *errorpb.Error) (any, error) {
-	response := reflect.New(reflect.ValueOf(server).MethodByName(method).Type().Out(0).Elem())
-	field := response.Elem().FieldByName("RegionError")
+	response := emptyResponse(server, method)
+	field := reflect.ValueOf(response).Elem().FieldByName("RegionError")
 	if !field.IsValid() {
 		return nil, status.Errorf(codes.Internal, "%s has no region error", method)
 	}
 	field.Set(reflect.ValueOf(e))
-	return response.Interface(), nil
+	return response, nil
+}
+
+// emptyResponse points to a new response of the type that the server's method returns.
+func emptyResponse(server any, method string) any {
+	return reflect.New(reflect.ValueOf(server).MethodByName(method).Type().Out(0).Elem()).Interface()
 }

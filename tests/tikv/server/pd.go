@@ -2,8 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
-	"io"
 	"math/rand/v2"
 
 	"github.com/pingcap/kvproto/pkg/metapb"
@@ -33,8 +31,6 @@ type pd struct {
 	pdpb.UnimplementedPDServer
 	cluster  *cluster
 	entrance *entrance
-	// url is what clients are told.
-	url string
 }
 
 func header() *pdpb.ResponseHeader { return &pdpb.ResponseHeader{ClusterId: clusterID} }
@@ -47,40 +43,20 @@ func refused(message string) *pdpb.ResponseHeader {
 }
 
 func (s *pd) GetMembers(context.Context, *pdpb.GetMembersRequest) (*pdpb.GetMembersResponse, error) {
-	url := []string{s.url}
-	member := &pdpb.Member{Name: "pd", MemberId: 1, PeerUrls: url, ClientUrls: url}
-	members := []*pdpb.Member{member}
-	if follower := s.cluster.follower.Load(); follower != nil {
-		members = append(members, &pdpb.Member{Name: "follower", MemberId: 2, ClientUrls: []string{*follower}})
-	}
-	return &pdpb.GetMembersResponse{Header: header(), Members: members, Leader: member, EtcdLeader: member}, nil
+	return s.entrance.members(header()), nil
 }
 
 func (s *pd) Tso(stream pdpb.PD_TsoServer) error {
-	silenced := s.cluster.silenced.Load()
-	for {
-		request, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
+	return s.entrance.giveTimestamps(stream, func(request *pdpb.TsoRequest) (*pdpb.TsoResponse, error) {
 		if err := checkCluster(request); err != nil {
-			return err
-		}
-		if silenced != s.cluster.silenced.Load() {
-			continue
+			return nil, err
 		}
 		count := max(request.GetCount(), 1)
 		physical, logical := s.cluster.clock.take(int64(count))
-		response := &pdpb.TsoResponse{
+		return &pdpb.TsoResponse{
 			Header: header(), Count: count, Timestamp: &pdpb.Timestamp{Physical: physical, Logical: logical},
-		}
-		if err := stream.Send(response); err != nil {
-			return err
-		}
-	}
+		}, nil
+	})
 }
 
 // The keys in the requests below are encoded by the client, as are the borders of regions.
@@ -123,10 +99,10 @@ func described(region *router.Region) *pdpb.Region {
 }
 
 func (s *pd) GetStore(_ context.Context, r *pdpb.GetStoreRequest) (*pdpb.GetStoreResponse, error) {
-	store := s.cluster.regions.GetStore(r.GetStoreId())
-	if store == nil {
-		return &pdpb.GetStoreResponse{Header: refused("there is no such store")}, nil
+	if refusal := s.entrance.unknown(r.GetStoreId(), clusterID); refusal != nil {
+		return refusal, nil
 	}
+	store := s.cluster.regions.GetStore(r.GetStoreId())
 	return &pdpb.GetStoreResponse{Header: header(), Store: s.entrance.described(store)}, nil
 }
 

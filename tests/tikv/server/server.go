@@ -1,14 +1,17 @@
 package server
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"sync"
+	"time"
 
-	"github.com/tikv/client-go/v2/testutils"
+	"github.com/pingcap/kvproto/pkg/pdpb"
+	"github.com/pingcap/kvproto/pkg/tikvpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -36,6 +39,28 @@ type Options struct {
 	TLS string
 	// Splits are keys that regions begin at.
 	Splits []string
+	// InFrontOf is the address of a member of a real cluster's PD, in the clear. Calls are passed on to that cluster, and nothing
+	// is stored here.
+	InFrontOf string
+}
+
+// backend carries out the calls that no fault has stopped: a [cluster] or a [front].
+type backend interface {
+	// storeServers answer as the stores, by ids that an [entrance] knows them by.
+	storeServers() map[uint64]tikvpb.TikvServer
+	// pdServer answers as PD to those who come in there.
+	pdServer(at *entrance) pdpb.PDServer
+	// region is the id of the one that holds the key.
+	region(ctx context.Context, key []byte) (uint64, error)
+	// split has a region begin at the key, and returns its id. If it is new, another store leads it.
+	split(ctx context.Context, key []byte) (uint64, error)
+	// leader is the store that leads the region.
+	leader(region uint64) (uint64, error)
+	// transfer has the next store lead it.
+	transfer(region uint64) error
+	// advance returns when PD's clock is so much further.
+	advance(by time.Duration) error
+	close()
 }
 
 // Server is a running cluster.
@@ -45,7 +70,11 @@ type Server struct {
 	// AdminAddr is where the side door is.
 	AdminAddr string
 
-	cluster *cluster
+	backend backend
+	faults  faults
+	// first is where clients come in as a rule.
+	first, second *entrance
+
 	tls     *tls.Config
 	grpc    []*grpc.Server
 	admin   *http.Server
@@ -58,39 +87,46 @@ func Start(options Options) (*Server, error) {
 	if options.Stores < 1 {
 		return nil, errors.New("a cluster needs at least one store")
 	}
-	client, regions, _, err := testutils.NewMockTiKV(options.Data, nil)
-	if err != nil {
-		return nil, fmt.Errorf("opening the data: %w", err)
-	}
-	s := &Server{cluster: newCluster(client, regions), failed: make(chan error, 1)}
+	s := &Server{faults: faults{counts: map[string]int64{}}, failed: make(chan error, 1)}
+	var err error
 	if options.TLS != "" {
 		if s.tls, err = makeTLS(options.TLS); err != nil {
 			return nil, err
 		}
 	}
-	stores, _, _, _ := testutils.BootstrapWithMultiStores(regions, options.Stores)
-	for _, id := range stores {
-		// client-go finds a store by this; what clients are told is up to their entrance.
-		regions.UpdateStoreAddr(id, storeName(id))
+	if s.backend, err = newBackend(options); err != nil {
+		return nil, err
 	}
-	for _, key := range options.Splits {
-		s.cluster.split([]byte(key))
-	}
-	if err := s.listen(stores, options); err != nil {
+	if err := s.listen(options); err != nil {
 		s.Close()
 		return nil, err
 	}
 	return s, nil
 }
 
-func (s *Server) listen(stores []uint64, options Options) (err error) {
-	if s.cluster.second, err = s.serveEntrance(stores, "127.0.0.1:0"); err != nil {
+func newBackend(options Options) (backend, error) {
+	switch {
+	case options.InFrontOf == "":
+		return newCluster(options.Data, options.Stores)
+	case options.Data != "":
+		return nil, errors.New("in front of another cluster no data is kept")
+	}
+	return newFront(options.InFrontOf, options.Stores)
+}
+
+func (s *Server) listen(options Options) (err error) {
+	for _, key := range options.Splits {
+		if _, err := s.backend.split(context.Background(), []byte(key)); err != nil {
+			return err
+		}
+	}
+	if s.second, err = s.serveEntrance("127.0.0.1:0"); err != nil {
 		return err
 	}
-	if s.cluster.first, err = s.serveEntrance(stores, options.PDAddr); err != nil {
+	if s.first, err = s.serveEntrance(options.PDAddr); err != nil {
 		return err
 	}
-	s.PDAddr = s.cluster.first.pd
+	s.PDAddr = s.first.pd
 	return s.serveAdmin(options.AdminAddr)
 }
 
@@ -106,6 +142,7 @@ func (s *Server) Close() {
 		_ = s.admin.Close()
 	}
 	s.serving.Wait()
+	s.backend.close()
 }
 
 func (s *Server) serveAdmin(address string) error {
@@ -114,7 +151,7 @@ func (s *Server) serveAdmin(address string) error {
 		return fmt.Errorf("admin: %w", err)
 	}
 	s.AdminAddr = listener.Addr().String()
-	s.admin = &http.Server{Handler: s.cluster.admin()}
+	s.admin = &http.Server{Handler: s.sideDoor()}
 	s.run(func() error {
 		if err := s.admin.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 			return err
@@ -133,7 +170,7 @@ func (s *Server) newGRPC() *grpc.Server {
 		grpc.Creds(secure),
 		grpc.MaxRecvMsgSize(receivedBytesMax),
 		grpc.MaxSendMsgSize(sentBytesMax),
-		grpc.UnaryInterceptor(s.cluster.intercept),
+		grpc.UnaryInterceptor(s.faults.intercept),
 	)
 	s.grpc = append(s.grpc, g)
 	return g

@@ -303,7 +303,7 @@ func TestADirectoryKeepsTheRecords(t *testing.T) {
 	first.put("a", "1")
 	first.server.Close()
 	// The directory is locked until the store lets go of it.
-	must(t, first.server.cluster.client.Close())
+	must(t, first.server.backend.(*cluster).client.Close())
 	second := start(t, options)
 	if response := second.get("a", second.now()); string(response.Value) != "1" {
 		t.Errorf("after a restart: %v", response)

@@ -29,3 +29,13 @@ func (s *store) KvTxnHeartBeat(
 ) (*kvrpcpb.TxnHeartBeatResponse, error) {
 	return send[kvrpcpb.TxnHeartBeatResponse](ctx, s, tikvrpc.CmdTxnHeartBeat, r, r.Context)
 }
+
+// SplitRegion cuts at once, and does not describe the new regions.
+func (s *store) SplitRegion(ctx context.Context, r *kvrpcpb.SplitRegionRequest) (*kvrpcpb.SplitRegionResponse, error) {
+	for _, key := range r.SplitKeys {
+		if _, err := s.cluster.split(ctx, key); err != nil {
+			return nil, err
+		}
+	}
+	return &kvrpcpb.SplitRegionResponse{}, nil
+}
