@@ -3,7 +3,6 @@
 //! again from the segment.
 
 use std::io;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -276,9 +275,10 @@ fn encode(out: &mut Vec<u8>, (before, key): (&[u8], &[u8]), seq: u64, kind: Item
 #[derive(Debug)]
 pub(crate) struct BadHint;
 
-/// Reads a hint item by item.
+/// Reads a hint item by item. It opens the file for each block: those of all segments are read side by side, and a start must not
+/// need more open files than the store had when it ran.
 pub(crate) struct HintReader {
-    file: Arc<dyn File>,
+    segment: u32,
     len: u64,
     at: u64,
     items_left: u64,
@@ -305,7 +305,7 @@ pub(crate) fn open(fs: &dyn Fs, header: SegmentHeader) -> Result<(Summary, HintR
     let summary = Summary { header, end: u64_at(&bytes, 20), last_seq: u64_at(&bytes, 28) };
     let reader = HintReader {
         len: file.len().map_err(|_| BadHint)?,
-        file,
+        segment: header.segment,
         at: HINT_HEADER_LEN as u64,
         items_left: u64_at(&bytes, 36),
         block: Vec::new(),
@@ -318,7 +318,7 @@ pub(crate) fn open(fs: &dyn Fs, header: SegmentHeader) -> Result<(Summary, HintR
 
 impl HintReader {
     /// Replaces `item` by the next one; `false` when there is none.
-    pub(crate) fn next(&mut self, item: &mut Item) -> Result<bool, BadHint> {
+    pub(crate) fn next(&mut self, fs: &dyn Fs, item: &mut Item) -> Result<bool, BadHint> {
         if self.items_left == 0 {
             return Ok(false);
         }
@@ -326,7 +326,7 @@ impl HintReader {
             if !self.block.is_empty() {
                 self.last_of_block = Some(std::mem::take(&mut self.key));
             }
-            self.read_block()?;
+            self.read_block(fs)?;
         }
         let mut bytes = &self.block[self.block_at..];
         let shared = take_varint(&mut bytes) as usize;
@@ -364,16 +364,17 @@ impl HintReader {
         Ok(true)
     }
 
-    fn read_block(&mut self) -> Result<(), BadHint> {
+    fn read_block(&mut self, fs: &dyn Fs) -> Result<(), BadHint> {
+        let file = fs.open(&hint_name(self.segment)).map_err(|_| BadHint)?;
         let mut header = [0; BLOCK_HEADER_LEN];
-        self.file.read_exact_at(&mut header, self.at).map_err(|_| BadHint)?;
+        file.read_exact_at(&mut header, self.at).map_err(|_| BadHint)?;
         let len = u32_at(&header, 0) as usize;
         let start = self.at + BLOCK_HEADER_LEN as u64;
         if len == 0 || len > BLOCK_BYTES_MAX || start + len as u64 > self.len {
             return Err(BadHint);
         }
         self.block.resize(len, 0);
-        self.file.read_exact_at(&mut self.block, start).map_err(|_| BadHint)?;
+        file.read_exact_at(&mut self.block, start).map_err(|_| BadHint)?;
         if crc32fast::hash(&self.block) != u32_at(&header, 4) {
             return Err(BadHint);
         }

@@ -56,6 +56,10 @@ struct Disk {
     files: Vec<Content>,
     capacity: Option<usize>,
     faults: Faults,
+    /// Each open file has a reference.
+    open: Arc<()>,
+    /// The most that were open at a time.
+    open_most: usize,
 }
 
 /// The directory. Cheap to clone; clones show the same.
@@ -71,6 +75,7 @@ struct SimFile {
     fs: SimFs,
     id: usize,
     is_segment: bool,
+    _open: Arc<()>,
 }
 
 impl Content {
@@ -123,6 +128,11 @@ impl SimFs {
 
     pub(crate) fn taken(&self) -> usize {
         self.disk.lock().taken()
+    }
+
+    /// The most files that were open at a time.
+    pub(crate) fn open_most(&self) -> usize {
+        self.disk.lock().open_most
     }
 
     pub(crate) fn faults(&self, change: impl FnOnce(&mut Faults)) {
@@ -224,7 +234,10 @@ impl SimFs {
     }
 
     fn handle(&self, name: &str, id: usize) -> Arc<dyn File> {
+        let mut disk = self.disk.lock();
+        disk.open_most = disk.open_most.max(Arc::strong_count(&disk.open));
         Arc::new(SimFile {
+            _open: disk.open.clone(),
             fs: self.clone(),
             id,
             is_segment: name.ends_with(".seg") || name.ends_with(".tmp"),

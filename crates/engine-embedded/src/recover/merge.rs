@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap, binary_heap::PeekMut};
 
 use crate::format::{DELETION_VALUE_LEN, record_len};
+use crate::fs::Fs;
 use crate::hint::{HintReader, Item, ItemKind, Items};
 use crate::index::{Builder, Entry, Index};
 use crate::state::Segment;
@@ -44,11 +45,15 @@ impl PartialOrd for Head {
 }
 
 /// Builds the index and counts what each segment holds. The error names a segment whose hint is damaged.
-pub(crate) fn merge(runs: &mut [Run], segments: &mut BTreeMap<u32, Segment>) -> Result<Index, u32> {
+pub(crate) fn merge(
+    fs: &dyn Fs,
+    runs: &mut [Run],
+    segments: &mut BTreeMap<u32, Segment>,
+) -> Result<Index, u32> {
     let mut heap = BinaryHeap::new();
     for (number, run) in runs.iter_mut().enumerate() {
         let mut head = Head { item: Item::default(), run: number, segment: run.segment, position: 0 };
-        if advance(run, &mut head)? {
+        if advance(fs, run, &mut head)? {
             heap.push(head);
         }
     }
@@ -57,7 +62,7 @@ pub(crate) fn merge(runs: &mut [Run], segments: &mut BTreeMap<u32, Segment>) -> 
     while let Some(mut head) = heap.peek_mut() {
         merged.add(&head);
         let number = head.run;
-        if !advance(&mut runs[number], &mut head)? {
+        if !advance(fs, &mut runs[number], &mut head)? {
             PeekMut::pop(head);
         }
     }
@@ -66,10 +71,10 @@ pub(crate) fn merge(runs: &mut [Run], segments: &mut BTreeMap<u32, Segment>) -> 
 }
 
 /// Moves to the next item of a run.
-fn advance(run: &mut Run, head: &mut Head) -> Result<bool, u32> {
+fn advance(fs: &dyn Fs, run: &mut Run, head: &mut Head) -> Result<bool, u32> {
     let more = match &mut run.source {
         RunSource::Items(items) => items.read(head.position, &mut head.item),
-        RunSource::Hint(reader) => reader.next(&mut head.item).map_err(|_| run.segment)?,
+        RunSource::Hint(reader) => reader.next(fs, &mut head.item).map_err(|_| run.segment)?,
     };
     head.position += 1;
     Ok(more)

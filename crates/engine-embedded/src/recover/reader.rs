@@ -269,7 +269,7 @@ impl Reader<'_> {
         segments: &mut BTreeMap<u32, Segment>,
     ) -> Result<Index, OpenError> {
         loop {
-            let bad = match merge::merge(&mut runs, segments) {
+            let bad = match merge::merge(self.fs, &mut runs, segments) {
                 Ok(index) => return Ok(index),
                 Err(bad) => bad,
             };

@@ -464,3 +464,21 @@ async fn no_thread_of_the_runtime_waits_for_the_disk_to_read() {
         assert_eq!(dump(&engine).await, all);
     }
 }
+
+/// Else a store that has grown up to the limit of open files runs, and does not start again.
+#[tokio::test]
+async fn a_start_keeps_no_more_files_open_than_the_segments() {
+    let before = SimFs::default();
+    let engine = open(&before).unwrap();
+    for number in 0..40 {
+        engine.commit(put(&format!("key {number}"), vec![7; 5_000])).await.unwrap();
+    }
+    // It writes the hints that wait.
+    engine.reclaim().await.unwrap();
+    engine.close().await;
+    let fs = before.after_kill();
+    let count = |suffix| fs.names().iter().filter(|name| name.ends_with(suffix)).count();
+    assert!(count(".hint") >= 10, "{:?}", fs.names());
+    crate::recover::recover(&fs, &small()).unwrap();
+    assert_eq!(fs.open_most(), count(".seg") + 1);
+}
