@@ -2,8 +2,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Clock, Shutdown, Supervisor, TaskKind, time_of_day};
-use engine::Engine;
+use base::{Clock, Supervisor, TaskKind, time_of_day};
+use engine::{Engine, ReadError};
 use engine_tikv::{Collecting, ConfigError, ConnectError, TikvEngine, Tls};
 use server::while_waiting;
 use tokio::sync::watch;
@@ -39,18 +39,17 @@ pub(super) fn keep_forgetting(
     config: &Config,
     engine: Arc<dyn Engine>,
     clock: Arc<dyn Clock>,
-    (supervisor, mut leading): (&Supervisor, watch::Receiver<bool>),
+    (supervisor, leading): (&Supervisor, watch::Receiver<bool>),
 ) {
     let interval = TikvEngine::reclaim_interval(config.tikv.gc_lifetime);
     let shutdown = supervisor.shutdown().clone();
-    let forget = forget_old_versions(engine, interval, clock, shutdown.clone());
+    let reclaim = move || {
+        let engine = engine.clone();
+        async move { engine.reclaim().await }
+    };
     supervisor.spawn("tikv-gc", TaskKind::Essential, async move {
-        match shutdown.or(leading.wait_for(|leads| *leads)).await {
-            Ok(Ok(_)) => {}
-            // The process stops, or the store is gone.
-            Ok(Err(_)) | Err(_) => return Ok(()),
-        }
-        forget.await
+        let _stops = shutdown.or(forget_old_versions(reclaim, leading, interval, &*clock)).await;
+        Ok::<(), Infallible>(())
     });
 }
 
@@ -108,20 +107,56 @@ async fn compare_clocks(engine: &TikvEngine) {
 }
 
 /// A time without it costs the cluster space, and nothing else: so it is tried again later.
-async fn forget_old_versions(
-    engine: Arc<dyn Engine>,
+async fn forget_old_versions<Reclaimed: Future<Output = Result<(), ReadError>>>(
+    reclaim: impl Fn() -> Reclaimed,
+    mut leading: watch::Receiver<bool>,
     interval: Duration,
-    clock: Arc<dyn Clock>,
-    shutdown: Shutdown,
-) -> Result<(), Infallible> {
+    clock: &dyn Clock,
+) {
+    if leading.wait_for(|leads| *leads).await.is_err() {
+        // The store is gone.
+        return;
+    }
     let soon = interval.min(COLLECTION_OVERDUE_MAX);
     let mut pause = soon;
-    while shutdown.or(clock.sleep_until(clock.now() + pause)).await.is_ok() {
+    loop {
+        clock.sleep_until(clock.now() + pause).await;
         pause = interval;
-        if let Ok(Err(error)) = shutdown.or(engine.reclaim()).await {
+        if let Err(error) = reclaim().await {
             warn!(%error, "old versions were not given up");
             pause = soon;
         }
     }
-    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::pin::pin;
+
+    use base::ManualClock;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn only_who_leads_collects_and_soon_after_it_begins_or_has_failed() {
+        const INTERVAL: Duration = Duration::from_secs(3_600);
+        let (clock, (leads, leading), tries) = (ManualClock::default(), watch::channel(false), Cell::new(0));
+        let reclaim = async || match tries.replace(tries.get() + 1) {
+            0 => Err(ReadError::Unavailable("PD is away".to_owned())),
+            _ => Ok(()),
+        };
+        let mut forgetting = pin!(forget_old_versions(reclaim, leading, INTERVAL, &clock));
+        let mut tries_after = |time| {
+            assert!(forgetting.as_mut().now_or_never().is_none());
+            clock.advance(time);
+            assert!(forgetting.as_mut().now_or_never().is_none());
+            tries.get()
+        };
+        assert_eq!(tries_after(INTERVAL * 2), 0, "it follows");
+        leads.send_replace(true);
+        assert_eq!([COLLECTION_OVERDUE_MAX; 3].map(&mut tries_after), [1, 2, 2]);
+        assert_eq!(tries_after(INTERVAL), 3);
+    }
 }

@@ -87,12 +87,25 @@ impl Leases {
     }
 }
 
+/// Since when, and how often in a row, the leader has said that it serves another store.
+struct WrongCluster {
+    since: Duration,
+    count: u32,
+}
+
+impl WrongCluster {
+    /// It has said so once more: whether that is to be believed.
+    fn again(&mut self, now: Duration, leases: &Leases) -> bool {
+        self.count += 1;
+        self.count > WRONG_CLUSTER_MAX && now >= self.since + leases.longer * WRONG_CLUSTER_LEASES
+    }
+}
+
 pub(crate) struct Heartbeat {
     peers: Arc<Peers>,
     system: System,
     clock: Arc<dyn Clock>,
-    /// Since when, and how often in a row, the leader has said that it serves another store.
-    wrong_cluster: Option<(Duration, u32)>,
+    wrong_cluster: Option<WrongCluster>,
     /// Where this member stands in the leader's list, for [`super::follow::Following`].
     rank: Arc<AtomicU32>,
     /// The leader has answered, for [`Complaining`].
@@ -209,16 +222,15 @@ impl Heartbeat {
             }
             Refusal::WrongCluster => {
                 let now = self.clock.now();
-                let (since, count) = self.wrong_cluster.get_or_insert((now, 0));
-                *count += 1;
-                let lasts = now >= *since + Leases::of(&self.peers).longer * WRONG_CLUSTER_LEASES;
+                let said = self.wrong_cluster.get_or_insert(WrongCluster { since: now, count: 0 });
+                let is_believed = said.again(now, &Leases::of(&self.peers));
                 let own = self.peers.cluster_id;
                 let problem = format!(
                     "the leader {name} is said to listen on {url}, but a server of cluster {found:016x} answers \
                      there, and this is cluster {own:016x}: give each server --advertise-peer-urls of its own, \
                      under which the others reach it"
                 );
-                if lasts && *count > WRONG_CLUSTER_MAX {
+                if is_believed {
                     return Err(Left::Refused(problem));
                 }
                 warn!(problem, "the leader cannot be reached");
@@ -310,4 +322,21 @@ async fn join(peers: &Peers, connection: Connection, leaves: bool) -> Result<Joi
     let request = JoinRequest { cluster_id: peers.cluster_id, member, leaves, protocol_oldest };
     let answered = remote::client(connection).join(request).await;
     answered.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stranger_at_the_leaders_address_is_borne_until_somebody_else_could_lead() {
+        let leases = Leases { shorter: Duration::from_secs(1), longer: Duration::from_secs(10) };
+        let believed_at = |pause: Duration| {
+            let mut said = WrongCluster { since: Duration::ZERO, count: 0 };
+            (0..1000).map(|beat| pause * beat).find(|now| said.again(*now, &leases))
+        };
+        assert_eq!(believed_at(leases.shorter / BEATS_PER_LEASE), Some(leases.longer * WRONG_CLUSTER_LEASES));
+        let sleep = Duration::from_secs(3_600);
+        assert_eq!(believed_at(sleep), Some(sleep * WRONG_CLUSTER_MAX), "time alone is not enough");
+    }
 }

@@ -95,8 +95,17 @@ impl Complaining {
         self.peers.leader.borrow().as_ref().map(|leader| leader.epoch)
     }
 
+    /// Also a leader that becomes known meanwhile may have a shorter lease.
     async fn pass(&self, leases: u32) {
-        self.clock.sleep_until(self.clock.now() + Leases::of(&self.peers).shorter * leases).await;
+        let (begun, mut leader) = (self.clock.now(), self.peers.leader.clone());
+        loop {
+            leader.mark_unchanged();
+            tokio::select! {
+                biased;
+                () = self.clock.sleep_until(begun + Leases::of(&self.peers).shorter * leases) => return,
+                Ok(()) = leader.changed() => {}
+            }
+        }
     }
 }
 
