@@ -21,18 +21,21 @@ const (
 type Tikv struct {
 	// PD is the addresses that servers and commands are given, with commas between them.
 	PD string
-	// Admin is the address at which faults are asked for; see `tikv-server -explain`. A real cluster has none.
+	// Admin is the address at which faults are asked for; see `tikv-server -explain`. A real cluster has one from
+	// [StartTikvWithFaults] only.
 	Admin string
 	// Prefix is what all keys of the store begin with: a real cluster holds those of other tests too.
 	Prefix string
+	// realPD is where a real cluster's PD answers HTTP, with commas between its members.
+	realPD string
 }
 
 func newTikv(pd string) *Tikv {
-	return &Tikv{PD: pd, Prefix: fmt.Sprintf("orlop-test/%016x/", rand.Uint64())}
+	return &Tikv{PD: pd, realPD: pd, Prefix: fmt.Sprintf("orlop-test/%016x/", rand.Uint64())}
 }
 
-// IsReal says whether it is TiKV itself, which takes no faults to order.
-func (tikv *Tikv) IsReal() bool { return tikv.Admin == "" }
+// IsReal says whether it is TiKV itself.
+func (tikv *Tikv) IsReal() bool { return tikv.realPD != "" }
 
 // Flags are those by which a server or a command finds the store.
 func (tikv *Tikv) Flags() []string {
@@ -43,18 +46,25 @@ func (tikv *Tikv) Flags() []string {
 // another one.
 func StartTikv(t testing.TB) *Tikv {
 	t.Helper()
-	tikv := newTikv(os.Getenv(RealPD))
-	if tikv.PD != "" {
-		return tikv
+	if pd := os.Getenv(RealPD); pd != "" {
+		return newTikv(pd)
 	}
-	process := prepare(t, &Store{kind: "tikv-server", binary: Binary(t, TikvServerBin)})
+	return StartTikvWithFaults(t)
+}
+
+// StartTikvWithFaults is [StartTikv] for who orders faults: a real cluster is reached through the TiKV server for tests.
+func StartTikvWithFaults(t testing.TB) *Tikv {
+	t.Helper()
+	tikv := newTikv(os.Getenv(RealPD))
+	arguments := []string{"--in-front-of", tikv.realPD}
+	process := prepare(t, &Store{kind: "tikv-server", binary: Binary(t, TikvServerBin), args: arguments})
 	process.Spawn()
 	Eventually(t, "the TiKV server says where it is", func() bool {
 		if !process.running() {
 			t.Fatalf("the TiKV server ended at its start: %s", process.Log())
 		}
 		for line := range strings.Lines(process.Log()) {
-			if json.Unmarshal([]byte(line), tikv) == nil && tikv.PD != "" {
+			if json.Unmarshal([]byte(line), tikv) == nil && tikv.Admin != "" {
 				return true
 			}
 		}

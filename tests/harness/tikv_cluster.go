@@ -132,7 +132,7 @@ func (c *TikvCluster) LeaderOfPD(t testing.TB) *Store {
 // AskPD calls the HTTP API of a real PD, at the first member that answers: a POST where there is a request, else a GET.
 // Request and answer are JSON, and may be nil.
 func (tikv *Tikv) AskPD(path string, request, answer any) (err error) {
-	for member := range strings.SplitSeq(tikv.PD, ",") {
+	for member := range strings.SplitSeq(tikv.realPD, ",") {
 		if err = askJSON("http://"+member+"/pd/api/v1/"+path, request, answer); err == nil {
 			break
 		}

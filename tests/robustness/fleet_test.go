@@ -53,7 +53,7 @@ func TestAFleetThatIsCutApart(t *testing.T) {
 func TestAFleetWhoseEngineFailsWhilePartitionsAreSplitAndMoved(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.EtcdPutDeleteLease,
-		fleetOn:    harness.StartTikv(t),
+		fleetOn:    harness.StartTikvWithFaults(t),
 		strike:     inTurn(failTheEngine, moveRegions, splitAndMove, failTheEngine, jumpTheClock, stopTheLeader(0)),
 		strikesMin: 6,
 	})
@@ -63,7 +63,7 @@ func TestAFleetWhoseEngineFailsWhilePartitionsAreSplitAndMoved(t *testing.T) {
 func TestOwnersWhoseEngineFailsWhileRegionsAreSplitAndMoved(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.Kubernetes,
-		fleetOn:    harness.StartTikv(t),
+		fleetOn:    harness.StartTikvWithFaults(t),
 		strike:     inTurn(moveRegions, failTheEngine, moveRegions, failTheEngine),
 		strikesMin: 4,
 	})

@@ -49,7 +49,7 @@ fn without_r27_it_happens_twice() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_cannot_see_that_it_was_replaced_ends_the_watches_that_ask_for_a_leader() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let region = cluster.region_of_all();
     let [blind] = members(&cluster.second_entrance(), ["a"]).await;
     let other = Member::start(&cluster, "b");
@@ -66,7 +66,7 @@ async fn a_leader_that_cannot_see_that_it_was_replaced_ends_the_watches_that_ask
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_does_not_reach_the_leases_leaves_the_lead_to_one_that_does() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let region = cluster.region_of_leases();
     let [mut leader] = members(&cluster, ["a"]).await;
     // By its name it is the first one to try.

@@ -538,7 +538,7 @@ async fn a_leader_that_stops_keeps_the_lead_for_what_it_has_begun() {
     const TRIES: usize = 5;
     let mut given_up = Vec::new();
     while given_up.len() < TRIES {
-        let Some(cluster) = Cluster::with_faults() else { return };
+        let cluster = Cluster::with_faults();
         match stop_while_it_writes(&cluster).await {
             Ok(()) => return,
             Err(error) => given_up.push(error),
@@ -884,7 +884,7 @@ async fn who_has_met_another_server_at_the_leaders_address_connects_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_alone_does_not_reach_a_store_of_tikv_gives_way() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let region = cluster.region_of_keys();
     let [mut leader] = members_with(&cluster.second_entrance(), ["a"], &[PATIENT]).await;
     let other = Member::start_with(&cluster, "b", &[PATIENT]);
@@ -902,7 +902,7 @@ async fn a_leader_that_alone_does_not_reach_a_store_of_tikv_gives_way() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_does_not_reach_a_store_which_the_leader_does_is_not_ready_until_it_does() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let region = cluster.region_of_keys();
     let [leader] = members_with(&cluster, ["a"], &[PATIENT]).await;
     put(&leader.connect().await, "key", "1").await.unwrap();
@@ -933,7 +933,7 @@ async fn a_server_that_does_not_reach_a_store_which_the_leader_does_is_not_ready
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let region = cluster.region_of_keys();
     let [mut leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
     let (channel, term) = (other.connect().await, leader.status().await.raft_term);
@@ -949,7 +949,7 @@ async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_on_a_full_tikv_is_still_read() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let [mut leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
     let channel = other.connect().await;
     put(&channel, "key", "1").await.unwrap();
@@ -964,6 +964,16 @@ async fn a_store_on_a_full_tikv_is_still_read() {
     while put(&channel, "key", "2").await.is_err() {
         pause().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_has_a_longer_lease_than_the_leader_complains_at_the_leaders_pace() {
+    let cluster = Cluster::start();
+    let nowhere = format!("--advertise-peer-urls=http://{}", free_address());
+    let mut leader = Member::start_with(&cluster, "a", &[&nowhere]);
+    leader.ready().await;
+    let _others = ["b", "c"].map(|name| Member::start_with(&cluster, name, &["--leader-lease=1h"]));
+    leader.program.log_line("the servers b, c do not reach this one");
 }
 
 #[tokio::test(flavor = "multi_thread")]

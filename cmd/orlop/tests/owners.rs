@@ -282,7 +282,7 @@ async fn each_server_carries_out_its_share_with_one_commit_for_a_batch() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let members = spread_for_long(&cluster).await;
     let channel = members[0].connect().await;
     for key in KEYS {
@@ -305,7 +305,7 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_go_to_their_owners_many_in_a_message_and_share_commits() {
     const AT_ONCE: usize = 1000;
-    let cluster = Cluster::start();
+    let cluster = Cluster::with_faults();
     let members = spread_for_long(&cluster).await;
     let channel = members[0].connect().await;
     let count = |name: &str| members[0].metric(name).unwrap();
@@ -320,10 +320,8 @@ async fn calls_go_to_their_owners_many_in_a_message_and_share_commits() {
         let committed = "orlop_engine_commits_total{outcome=\"committed\"}";
         members.iter().map(|member| member.metric(committed).unwrap()).collect::<Vec<_>>()
     };
-    if !Cluster::is_real() {
-        // As long as a disk and a network take: a client on a busy machine is no faster than a commit in memory.
-        cluster.admin("/inject?method=KvCommit&kind=delay&ms=100&count=1000000");
-    }
+    // As long as a disk and a network take: a client on a busy machine is no faster than a commit in memory.
+    cluster.admin("/inject?method=KvCommit&kind=delay&ms=100&count=1000000");
     let commits_before = commits();
     let writes = (0..AT_ONCE).map(|number| put(&channel, KEYS[number % KEYS.len()], "1"));
     futures_util::future::join_all(writes).await.into_iter().collect::<Result<Vec<_>, _>>().unwrap();
@@ -694,7 +692,7 @@ async fn restart_in_turn(mut members: [Member; 3]) {
 /// There is no space for a takeover.
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_full_tikv_no_partition_is_fetched_from_its_owner() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let mut members = spread_for_long(&cluster).await;
     cluster.admin("/inject?method=KvPrewrite&kind=diskfull&count=1000000");
     members[0].program.log_line("TiKV is full");

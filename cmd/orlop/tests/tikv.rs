@@ -12,7 +12,7 @@ mod program;
 
 use authority::Authority;
 use clients::{connect, events_until, free_address, get, http, pause, put, try_get, watch, watched};
-use cluster::Cluster;
+use cluster::{Cluster, unique_prefix};
 use engine::{Batch, Direction, Engine, KeySpan};
 use engine_tikv::TikvEngine;
 use layout::KeySpace;
@@ -169,7 +169,7 @@ async fn the_log_of_all_partitions_is_printed_in_the_order_of_revisions_while_th
 /// As after a power cut of a data centre: PD is there first.
 #[tokio::test]
 async fn it_waits_for_tikv_alive_and_not_ready() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let (server, _) = serve(&cluster).await;
     server.signal(Signal::TERM);
     server.end();
@@ -227,7 +227,10 @@ async fn more_keys_than_tikv_takes_at_once_are_refused_and_can_be_deleted_in_par
 
 #[tokio::test]
 async fn who_leads_has_tikv_forget_old_versions() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    if Cluster::rules_out("a safe point of its own") {
+        return;
+    }
+    let cluster = Cluster::with_faults();
     let (endpoints, prefix) = (cluster.endpoints(), cluster.prefix());
     let flags = [FREE_PORT, FREE_PEER_PORT, "--engine=tikv", &endpoints, &prefix, "--tikv-gc-lifetime=1m"];
     let mut first = Program::start(&flags);
@@ -245,11 +248,8 @@ async fn who_leads_has_tikv_forget_old_versions() {
 
 #[tokio::test]
 async fn a_server_and_a_command_reach_tikv_by_tls() {
-    if Cluster::rules_out("certificates of its own") {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_with(&["--tls", dir.path().to_str().unwrap()]);
+    let cluster = Cluster::start_with(&["--tls", dir.path().to_str().unwrap()], unique_prefix());
     let files =
         ["ca", "cert", "key"].map(|kind| format!("--tikv-{kind}-file={}/{kind}.pem", dir.path().display()));
     let store = ["--engine=tikv", &cluster.endpoints(), &cluster.prefix(), &files[0], &files[1], &files[2]];
@@ -263,13 +263,10 @@ async fn a_server_and_a_command_reach_tikv_by_tls() {
 
 #[tokio::test]
 async fn it_waits_for_pd_alive_and_not_ready() {
-    if Cluster::rules_out("a PD that is not there yet") {
-        return;
-    }
-    let (pd, address) = (free_address(), free_address());
+    let (pd, address, prefix) = (free_address(), free_address(), unique_prefix());
     let url = format!("--listen-client-urls=http://{address}");
-    let mut server =
-        Program::start(&[&url, FREE_PEER_PORT, "--engine=tikv", &format!("--pd-endpoints={pd}")]);
+    let store = [format!("--pd-endpoints={pd}"), format!("--key-prefix={prefix}")];
+    let mut server = Program::start(&[&url, FREE_PEER_PORT, "--engine=tikv", &store[0], &store[1]]);
     let waiting = server.log_line("waiting for TiKV");
     assert!(waiting.contains(&format!("no PD is ready at {pd}")), "{waiting}");
     assert_eq!(http(&address, "/livez").0, 200);
@@ -279,7 +276,7 @@ async fn it_waits_for_pd_alive_and_not_ready() {
     // Clients of gRPC that know other servers ask those; who knows only this one waits.
     let early = tokio::task::spawn(async move { put(&channel, "a", "1").await });
 
-    let _cluster = Cluster::start_at(&pd);
+    let _cluster = Cluster::start_at(&pd, prefix);
     let greeting = server.greeting();
     assert!(greeting.contains(&format!("TiKV at {pd}")), "{greeting}");
     ready(&address).await;
@@ -295,12 +292,12 @@ async fn another_cluster_at_the_address_of_pd_is_named_and_not_taken_for_the_sto
         return;
     }
     let pd = free_address();
-    let cluster = Cluster::start_at(&pd);
+    let cluster = Cluster::start_at(&pd, unique_prefix());
     let (mut server, channel) = serve(&cluster).await;
     put(&channel, "a", "1").await.unwrap();
     let flags = ["--engine=tikv", &cluster.endpoints(), &cluster.prefix()].map(str::to_owned);
     drop(cluster);
-    let _other = Cluster::start_at(&pd);
+    let _other = Cluster::start_at(&pd, unique_prefix());
     server.log_line("belongs to another cluster than before");
     let (read, written) = tokio::join!(try_get(&channel, "a"), put(&channel, "a", "2"));
     assert!(read.is_err() && written.is_err(), "{read:?} {written:?}");
@@ -310,7 +307,10 @@ async fn another_cluster_at_the_address_of_pd_is_named_and_not_taken_for_the_sto
 
 #[tokio::test]
 async fn a_machine_whose_time_is_off_is_told_so_and_loses_nothing_when_pds_clock_jumps() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    if Cluster::rules_out("to move PD's clock") {
+        return;
+    }
+    let cluster = Cluster::with_faults();
     cluster.admin("/advance?ms=3600000");
     let (mut server, channel) = serve(&cluster).await;
     let told = server.log_line("this machine's time is not that of the TiKV cluster");

@@ -12,7 +12,7 @@ use crate::clients::http;
 /// The process of `tests/tikv`, or a real cluster.
 pub struct Cluster {
     pd: String,
-    /// Where faults are asked for; a real one has none.
+    /// Where faults are asked for.
     admin: Option<String>,
     prefix: String,
     _server: Option<Server>,
@@ -25,30 +25,35 @@ struct Server {
 }
 
 impl Cluster {
-    /// Whether the tests run against a real cluster.
-    pub fn is_real() -> bool {
-        std::env::var_os("ORLOP_TEST_PD").is_some()
-    }
-
-    /// The cluster to test on.
+    /// The cluster to test on. A real one is reached directly, and meets no faults.
     pub fn start() -> Cluster {
-        match std::env::var("ORLOP_TEST_PD") {
-            Ok(pd) => Cluster { pd, admin: None, prefix: unique_prefix(), _server: None },
-            Err(_) => Cluster::start_at("127.0.0.1:0"),
+        match real_pd() {
+            Some(pd) => Cluster { pd, admin: None, prefix: unique_prefix(), _server: None },
+            None => Cluster::with_faults(),
         }
     }
 
-    /// One of the test's own, with its PD at this address.
-    pub fn start_at(pd: &str) -> Cluster {
-        Cluster::start_with(&["--pd-addr", pd])
+    /// The cluster to test on, whose faults can be chosen.
+    pub fn with_faults() -> Cluster {
+        Cluster::start_with(&[], unique_prefix())
     }
 
-    /// One of the test's own, with these flags of `tikv-server`.
-    pub fn start_with(flags: &[&str]) -> Cluster {
+    /// The same, with its PD at this address, and for these keys.
+    pub fn start_at(pd: &str, prefix: String) -> Cluster {
+        Cluster::start_with(&["--pd-addr", pd], prefix)
+    }
+
+    /// The same, with these flags of `tikv-server`, which stands in front of a real one.
+    pub fn start_with(flags: &[&str], prefix: String) -> Cluster {
         let program = std::env::var_os("ORLOP_TIKV_SERVER")
             .expect("ORLOP_TIKV_SERVER names the program: run `cargo xtask test --only unit`");
         let mut command = Command::new(program);
         command.arg("--tied").args(flags);
+        if let Some(pd) = real_pd() {
+            // Borders around its keys: the ids of its regions would change when other tests split theirs.
+            let behind = format!("{}0", prefix.trim_end_matches('/'));
+            command.arg(format!("--in-front-of={pd}")).arg(format!("--split={behind},{prefix}"));
+        }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().unwrap();
         let tie = child.stdin.take().unwrap();
@@ -59,23 +64,19 @@ impl Cluster {
             rest.split_once('"').unwrap().0.to_owned()
         };
         let server = Some(Server { child, _tie: tie });
-        Cluster { pd: address("pd"), admin: Some(address("admin")), prefix: unique_prefix(), _server: server }
-    }
-
-    /// As [`Cluster::start`]; none where that is a real one, which takes no faults.
-    pub fn with_faults() -> Option<Cluster> {
-        (!Cluster::rules_out("faults to order")).then(Cluster::start)
+        Cluster { pd: address("pd"), admin: Some(address("admin")), prefix, _server: server }
     }
 
     /// Whether a test cannot run, because it `needs` what a real cluster does not offer. It says so then.
     pub fn rules_out(needs: &str) -> bool {
-        if Cluster::is_real() {
+        let is_real = real_pd().is_some();
+        if is_real {
             let test = std::thread::current().name().unwrap_or_default().to_owned();
             // Not by `println!`, of which nothing is shown when the test passes.
             let said = format!("{test} needs {needs}: not run on ORLOP_TEST_PD\n");
             std::io::stdout().write_all(said.as_bytes()).unwrap();
         }
-        Cluster::is_real()
+        is_real
     }
 
     /// The same cluster and keys under other addresses, at which `/cut` takes a store away.
@@ -122,7 +123,12 @@ impl Cluster {
     }
 }
 
-fn unique_prefix() -> String {
+fn real_pd() -> Option<String> {
+    std::env::var("ORLOP_TEST_PD").ok()
+}
+
+/// For keys that nobody else has.
+pub fn unique_prefix() -> String {
     format!("orlop-test/{:032x}/", SystemRandom.next_u128())
 }
 
