@@ -57,9 +57,13 @@ extraArgs: []
 listenAddress: 0.0.0.0
 clusterDomain: cluster.local
 
+# For how long an update waits behind each server. Longer than the cluster's DNS remembers an address (30 s as kubeadm sets CoreDNS
+# up), or a server that the others do not find yet may be the next leader.
+minReadySeconds: 35
+
 # Memory: all keys are in it, the values' cache and the history (64 MiB each, flags --cache-bytes and --history-bytes), and
-# what requests take. There is no limit on the CPU: one that is reached delays the leader's heartbeats, and with them every
-# write.
+# what requests take: up to --max-inflight-bytes-per-client (512 MiB) for each client's address, with no bound on their sum. There is
+# no limit on the CPU: one that is reached delays the leader's heartbeats, and with them every write.
 resources:
   requests:
     cpu: "1"

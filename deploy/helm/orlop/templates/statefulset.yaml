@@ -22,8 +22,8 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  # Clients and the service learn of a server that is back before the next one goes.
-  minReadySeconds: 5
+  # Clients and the other servers learn the new address of one that is back before the next one goes.
+  minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
     matchLabels:
       {{- include "orlop.selector" . | nindent 6 }}
