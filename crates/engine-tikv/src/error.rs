@@ -54,10 +54,10 @@ pub(crate) fn is_too_large(error: &Error) -> bool {
     matches!(error, Error::GrpcAPI(status) if matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted))
 }
 
-/// Whether a store took no connection. A request that fails on one that was made is another error.
+/// Whether a store took no connection, or PD does not say where it is, as of one that was removed. A request that fails on one that was made is another error.
 pub(crate) fn is_not_connected(error: &Error) -> bool {
     let mut found = false;
-    each(error, &mut |error| found |= matches!(error, Error::Grpc(_)));
+    each(error, &mut |error| found |= matches!(error, Error::Grpc(_) | Error::InternalError { .. }));
     found
 }
 

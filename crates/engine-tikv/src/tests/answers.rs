@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use super::cluster::{Cluster, PacedClock, batch_of, values};
 use crate::{Config, ConnectError, TikvEngine};
 
-/// So many faults in a row exhaust the retries of `tikv-client` for one request.
+/// So many faults in a row exhaust the retries of one request.
 const BEYOND_RETRIES: usize = 11;
 
 /// A slot and a record that lie in regions of their own.
@@ -22,11 +22,11 @@ struct TwoRegions {
 }
 
 impl TwoRegions {
-    async fn start() -> Option<TwoRegions> {
-        let cluster = Cluster::with_faults()?;
+    async fn start() -> TwoRegions {
+        let cluster = Cluster::with_faults();
         let (slot, record) = (cluster.key("a-slot"), cluster.key("m-record"));
         cluster.split(&record).await;
-        Some(TwoRegions { cluster, slot, record })
+        TwoRegions { cluster, slot, record }
     }
 
     fn batch(&self) -> Batch {
@@ -41,7 +41,7 @@ impl TwoRegions {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_whose_answer_is_lost_is_undetermined_and_the_batch_is_whole() {
-    let Some(two) = TwoRegions::start().await else { return };
+    let two = TwoRegions::start().await;
     let engine = two.cluster.connect().await;
     two.cluster.inject("KvCommit", "lose", &two.slot, BEYOND_RETRIES).await;
     let answer = engine.commit(two.batch()).await;
@@ -52,7 +52,7 @@ async fn a_commit_whose_answer_is_lost_is_undetermined_and_the_batch_is_whole() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_is_answered_too_late_is_undetermined_and_the_batch_is_whole() {
-    let Some(two) = TwoRegions::start().await else { return };
+    let two = TwoRegions::start().await;
     let config = Config { clock: Arc::new(PacedClock::Fast), ..two.cluster.config() };
     let engine = two.cluster.connect_with(config).await;
     two.cluster.inject("KvCommit", "hang", &two.slot, 1).await;
@@ -64,7 +64,7 @@ async fn a_commit_that_is_answered_too_late_is_undetermined_and_the_batch_is_who
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_request_that_never_arrives_is_followed_by_a_new_transaction() {
-    let Some(two) = TwoRegions::start().await else { return };
+    let two = TwoRegions::start().await;
     let engine = two.cluster.connect().await;
     two.cluster.inject("KvCommit", "refuse", &two.slot, BEYOND_RETRIES).await;
     assert_eq!(engine.commit(two.batch()).await, Ok(()));
@@ -73,7 +73,7 @@ async fn a_commit_request_that_never_arrives_is_followed_by_a_new_transaction() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_that_cannot_be_prewritten_is_unavailable_and_leaves_nothing_behind() {
-    let Some(two) = TwoRegions::start().await else { return };
+    let two = TwoRegions::start().await;
     let config = Config { clock: Arc::new(PacedClock::Fast), ..two.cluster.config() };
     let engine = two.cluster.connect_with(config).await;
     two.cluster.inject("KvPrewrite", "refuse", &two.slot, 1_000).await;
@@ -88,7 +88,7 @@ async fn a_batch_that_cannot_be_prewritten_is_unavailable_and_leaves_nothing_beh
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_server_is_asked_again() {
-    let Some(two) = TwoRegions::start().await else { return };
+    let two = TwoRegions::start().await;
     let engine = two.cluster.connect().await;
     for method in ["KvPrewrite", "KvCommit"] {
         two.cluster.inject(method, "busy", &two.slot, 2).await;
@@ -105,7 +105,7 @@ async fn a_busy_server_is_asked_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_server_gets_no_further_transaction_before_the_time_that_it_asks_for() {
     const ASKED: Duration = Duration::from_millis(300);
-    let Some(two) = TwoRegions::start().await else { return };
+    let two = TwoRegions::start().await;
     let engine = two.cluster.connect().await;
     two.cluster.admin(&format!("/inject?method=KvPrewrite&kind=busy&ms={}", ASKED.as_millis())).await;
     let begun = SystemClock.now();
@@ -116,7 +116,7 @@ async fn a_busy_server_gets_no_further_transaction_before_the_time_that_it_asks_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_is_plainly_two_phase() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let engine = cluster.connect().await;
     cluster.admin("/clear").await;
     let mut batch = Batch::new();
@@ -160,7 +160,7 @@ async fn writers_of_the_same_key_wait_for_each_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_follows_another_whose_secondary_keys_are_still_locked() {
-    let Some(two) = TwoRegions::start().await else { return };
+    let two = TwoRegions::start().await;
     let engine = two.cluster.connect().await;
     // The commit of secondary keys goes on behind the answer, and here it never arrives.
     two.cluster.inject("KvCommit", "refuse", &two.record, BEYOND_RETRIES).await;
@@ -172,14 +172,14 @@ async fn a_batch_follows_another_whose_secondary_keys_are_still_locked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_that_split_and_move_under_a_batch_do_not_divide_it() {
-    let Some(two) = TwoRegions::start().await else { return };
+    let two = TwoRegions::start().await;
     let engine = two.cluster.connect().await;
     for round in 0..20 {
         let slot = two.cluster.key(&format!("a-slot{round:02}"));
         let record = two.cluster.key(&format!("m-record{round:02}"));
         let trouble = async {
             two.cluster.split(&record).await;
-            let region = two.cluster.admin(&format!("/region?key={}", super::cluster::text(&slot))).await;
+            let region = two.cluster.region(&slot).await;
             two.cluster.admin(&format!("/transfer?region={region}")).await;
         };
         let (answer, ()) = tokio::join!(engine.commit(batch_of(&slot, &[(&record, "1")])), trouble);
@@ -191,9 +191,9 @@ async fn regions_that_split_and_move_under_a_batch_do_not_divide_it() {
 /// TiKV elects another leader after 10 to 20 s, and until then PD names the store that is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_connects_while_a_store_is_gone_finds_the_next_leader() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let key = cluster.key("slot");
-    let region = cluster.admin(&format!("/region?key={}", super::cluster::text(&key))).await;
+    let region = cluster.region(&key).await;
     cluster.admin(&format!("/stop?region={region}")).await;
     let engine = cluster.connect().await;
     let shared = engine.shared();
@@ -209,8 +209,29 @@ async fn who_connects_while_a_store_is_gone_finds_the_next_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_region_that_was_not_used_since_its_store_was_removed_is_found() {
+    let two = TwoRegions::start().await;
+    let regions = [two.cluster.region(&two.slot).await, two.cluster.region(&two.record).await];
+    let transfer = async |region: &str| two.cluster.admin(&format!("/transfer?region={region}")).await;
+    // Round the three stores, to that of the other one.
+    for _ in 0..2 {
+        transfer(&regions[1]).await;
+    }
+    let engine = two.cluster.connect().await;
+    assert_eq!(two.found(&engine).await, [false, false]);
+    two.cluster.admin(&format!("/remove?region={}", regions[0])).await;
+    for region in &regions {
+        transfer(region).await;
+    }
+    // The first one makes `tikv-client` forget where the store was, and not that it led the other one.
+    for key in [&two.slot, &two.record] {
+        assert_eq!(values(&engine, &[key]).await, [None]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_silent_store_is_found_out_by_a_read_that_nobody_waits_for() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let keys = [cluster.key("a")];
     let engine = cluster.connect_with(Config { clock: Arc::new(PacedClock::Fast), ..cluster.config() }).await;
     cluster.inject("KvBatchGet", "hang", &keys[0], 1_000).await;

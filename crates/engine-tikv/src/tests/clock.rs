@@ -26,7 +26,7 @@ async fn all_engines_on_a_cluster_go_by_one_clock_that_never_goes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_is_pds_clock_and_not_the_machines() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let engine = cluster.connect().await;
     let before = engine.time().await.unwrap();
     cluster.admin("/advance?ms=3600000").await;
@@ -37,7 +37,7 @@ async fn it_is_pds_clock_and_not_the_machines() {
 /// Nothing refuses a connection there, as a process that is gone does.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_pd_whose_machine_is_off_keeps_nobody_from_connecting() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     // Linux drops what comes when as many wait as may.
     let off = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     off.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -51,7 +51,7 @@ async fn a_member_of_pd_whose_machine_is_off_keeps_nobody_from_connecting() {
 /// The kernel takes connections for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_pd_that_hangs_keeps_nobody_from_connecting() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let hangs = TcpListener::bind("127.0.0.1:0").unwrap();
     connects_beside(&cluster, hangs.local_addr().unwrap()).await;
 }
@@ -68,7 +68,7 @@ async fn connects_beside(cluster: &Cluster, member: SocketAddr) {
 /// As when PD's leader dies without a word: its connections have no end.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_fell_silent_is_made_anew() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let engine = cluster.connect().await;
     engine.time().await.unwrap();
     cluster.admin("/silence").await;

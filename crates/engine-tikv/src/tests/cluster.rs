@@ -14,7 +14,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::prefixed::Prefixed;
-use crate::pd::encode_key;
 use crate::{Collecting, Config, ConnectError, TikvEngine};
 
 /// Tries to connect, each of which fails only if it meets a fault.
@@ -25,7 +24,8 @@ pub(super) struct Cluster {
     pd: String,
     /// What every key of this test begins with: a real cluster is there for others too.
     prefix: String,
-    server: Option<Server>,
+    /// The cluster itself, or what stands in front of a real one.
+    server: Server,
 }
 
 /// The process of `tests/tikv`. It ends with its standard input, so also when the test is killed.
@@ -36,25 +36,43 @@ struct Server {
 }
 
 impl Cluster {
-    /// The cluster to test against.
+    /// The cluster to test against. A real one is reached directly, and meets no faults.
     pub(super) fn start() -> Cluster {
+        let cluster = Cluster::with_faults();
+        Cluster { pd: real_pd().unwrap_or(cluster.pd), ..cluster }
+    }
+
+    /// The cluster to test against, whose faults can be chosen.
+    pub(super) fn with_faults() -> Cluster {
         Cluster::start_with(&[])
     }
 
-    /// One of our own that takes only clients with the certificates that it writes into `dir`; `None` on a real one.
-    pub(super) fn with_tls(dir: &Path) -> Option<Cluster> {
-        let cluster = Cluster::start_with(&["--tls".as_ref(), dir.as_os_str()]);
-        cluster.server.is_some().then_some(cluster).or_else(|| not_run("certificates of its own"))
+    /// The same for clients with the certificates that it writes into `dir`.
+    pub(super) fn with_tls(dir: &Path) -> Cluster {
+        Cluster::start_with(&["--tls".as_ref(), dir.as_os_str()])
+    }
+
+    /// One whose clock and safe points are the test's alone. `None` on a real one: then the test says so, and has nothing to do.
+    pub(super) fn with_own_clock() -> Option<Cluster> {
+        if real_pd().is_none() {
+            return Some(Cluster::with_faults());
+        }
+        let test = std::thread::current().name().unwrap_or_default().to_owned();
+        // Not by `println!`, of which nothing is shown when the test passes.
+        let said = format!("{test} moves PD's clock: not run on ORLOP_TEST_PD\n");
+        std::io::stdout().write_all(said.as_bytes()).expect("an output");
+        None
     }
 
     fn start_with(arguments: &[&OsStr]) -> Cluster {
-        let prefix = format!("orlop-test/{:032x}/", SystemRandom.next_u128());
-        if let Ok(pd) = std::env::var("ORLOP_TEST_PD") {
-            return Cluster { pd, prefix, server: None };
-        }
+        let name = format!("orlop-test/{:032x}", SystemRandom.next_u128());
         let program = std::env::var_os("ORLOP_TIKV_SERVER")
             .expect("ORLOP_TIKV_SERVER names the program: run `cargo xtask test --only unit`");
         let mut command = Command::new(program);
+        if let Some(pd) = real_pd() {
+            // Borders around its keys: the ids of its regions would change when other tests split theirs.
+            command.arg(format!("--in-front-of={pd}")).arg(format!("--split={name}0,{name}/"));
+        }
         command
             .arg("--tied")
             .args(arguments)
@@ -68,13 +86,7 @@ impl Cluster {
         let addresses: serde_json::Value = serde_json::from_str(&line).expect("a line of JSON");
         let address = |name: &str| addresses[name].as_str().expect("an address").to_owned();
         let server = Server { child, _tie: tie, admin: address("admin") };
-        Cluster { pd: address("pd"), prefix, server: Some(server) }
-    }
-
-    /// A cluster whose faults can be chosen. `None` on a real one: then the test says so, and has nothing to do.
-    pub(super) fn with_faults() -> Option<Cluster> {
-        let cluster = Cluster::start();
-        cluster.server.is_some().then_some(cluster).or_else(|| not_run("faults to order"))
+        Cluster { pd: address("pd"), prefix: format!("{name}/"), server }
     }
 
     pub(super) fn pd(&self) -> &str {
@@ -83,7 +95,7 @@ impl Cluster {
 
     pub(super) fn config(&self) -> Config {
         // A real cluster may be there for others, who need their old versions.
-        let collecting = if self.server.is_some() { Collecting::Here } else { Collecting::Elsewhere };
+        let collecting = if real_pd().is_none() { Collecting::Here } else { Collecting::Elsewhere };
         Config { service: self.prefix.clone(), collecting, ..Config::new(vec![self.pd.clone()]) }
     }
 
@@ -122,27 +134,29 @@ impl Cluster {
 
     /// Sends a request to the side door and returns the answer.
     pub(super) async fn admin(&self, request: &str) -> String {
-        let admin = &self.server.as_ref().expect("a cluster with faults").admin;
-        http(admin, &format!("GET {request}"), "").await
+        let mut stream = TcpStream::connect(&self.server.admin).await.expect("it listens");
+        stream.write_all(format!("GET {request} HTTP/1.0\r\n\r\n").as_bytes()).await.expect("a request");
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.expect("an answer");
+        let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP response");
+        assert!(head.starts_with("HTTP/1.0 200"), "{request}: {head} {body}");
+        body.to_owned()
+    }
+
+    /// The id of the region that holds `key`.
+    pub(super) async fn region(&self, key: &Bytes) -> String {
+        self.admin(&format!("/region?key={}", text(key))).await
     }
 
     /// The next `count` calls of `method` that concern the region of `key` meet `kind`.
     pub(super) async fn inject(&self, method: &str, kind: &str, key: &Bytes, count: usize) {
-        let region = self.admin(&format!("/region?key={}", text(key))).await;
+        let region = self.region(key).await;
         self.admin(&format!("/inject?method={method}&kind={kind}&count={count}&region={region}")).await;
     }
 
     /// From now on a region begins at `key`.
     pub(super) async fn split(&self, key: &Bytes) {
-        if self.server.is_some() {
-            return drop(self.admin(&format!("/split?key={}", text(key))).await);
-        }
-        let hex: String = encode_key(key).iter().map(|byte| format!("{byte:02x}")).collect();
-        let (engine, split) = (self.connect().await, serde_json::json!({ "split_keys": [hex] }).to_string());
-        while engine.shared().pd.region_of(key).await.expect("a region").start != key {
-            // PD answers when it is done, or has waited for that in vain.
-            http(&self.pd, "POST /pd/api/v1/regions/split", &split).await;
-        }
+        self.admin(&format!("/split?key={}", text(key))).await;
     }
 
     /// How often `method` was called since the faults were cleared last.
@@ -160,25 +174,8 @@ impl Cluster {
     }
 }
 
-/// The body of the answer, which has to be a good one.
-async fn http(address: &str, request: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(address).await.expect("somebody listens");
-    let said =
-        format!("{request} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(said.as_bytes()).await.expect("a request");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("an answer");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP response");
-    assert!(head.starts_with("HTTP/1.0 200"), "{request}: {head} {body}");
-    body.to_owned()
-}
-
-fn not_run(needs: &str) -> Option<Cluster> {
-    let test = std::thread::current().name().unwrap_or_default().to_owned();
-    // Not by `println!`, of which nothing is shown when the test passes.
-    let said = format!("{test} needs {needs}, and a real cluster has none: not run on ORLOP_TEST_PD\n");
-    std::io::stdout().write_all(said.as_bytes()).expect("an output");
-    None
+fn real_pd() -> Option<String> {
+    std::env::var("ORLOP_TEST_PD").ok()
 }
 
 impl Drop for Server {
@@ -211,8 +208,8 @@ pub(super) async fn values(engine: &dyn Engine, keys: &[&Bytes]) -> Vec<Option<B
 
 /// The machine's clock at another pace.
 pub(super) enum PacedClock {
-    /// Six times as much time passes: what takes its time must not take ours. A commit is given up before `tikv-client` asks a second
-    /// time, which it does after 2 s of the machine's.
+    /// Six times as much time passes: what takes its time must not take ours. A commit is given up before its request is sent a second
+    /// time, which it is after 2 s of the machine's.
     Fast,
     /// A tenth: nothing is given up because the machine is busy.
     Slow,

@@ -124,7 +124,7 @@ async fn make_trouble(cluster: Arc<Cluster>, steps: Arc<AtomicUsize>) {
             let store = stores[step / 5 % stores.len()].replace(' ', "%20");
             let key = cluster.key(&format!("{store}{:02}", step / 5 % 6));
             cluster.split(&key).await;
-            let region = cluster.admin(&format!("/region?key={}", super::cluster::text(&key))).await;
+            let region = cluster.region(&key).await;
             cluster.admin(&format!("/transfer?region={region}")).await;
         }
         steps.fetch_add(1, Ordering::Relaxed);
@@ -177,7 +177,7 @@ impl Factory for InTrouble {
 /// Every check of the suite, one after another, on a cluster in trouble.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_suite_passes_on_a_cluster_in_trouble() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let cluster = InTrouble::start(cluster);
     if let Err(broken) = engine::conformance::run(&cluster).await {
         panic!("after {} steps of trouble: {broken}", cluster.steps.load(Ordering::Relaxed));

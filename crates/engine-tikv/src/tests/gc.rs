@@ -22,7 +22,7 @@ fn put(cluster: &Cluster, key: &str, value: &'static str) -> Batch {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_of_more_than_half_the_lifetime_fails_instead_of_missing_keys() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let engine = cluster.connect_with(config(&cluster)).await;
     engine.commit(put(&cluster, "a", "old")).await.unwrap();
     let snapshot = engine.snapshot().await.unwrap();
@@ -52,7 +52,7 @@ async fn a_snapshot_of_more_than_half_the_lifetime_fails_instead_of_missing_keys
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_slept_over_a_read_of_unchanging_records_believes_what_is_found_and_no_absence() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let engine = cluster.connect_with(config(&cluster)).await;
     engine.commit(put(&cluster, "a", "for ever")).await.unwrap();
     let snapshot = engine.present().await.unwrap();
@@ -64,7 +64,7 @@ async fn who_slept_over_a_read_of_unchanging_records_believes_what_is_found_and_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_older_than_the_lifetime_go_and_no_others() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let engine = cluster.connect_with(config(&cluster)).await;
     let shared = engine.shared();
     engine.commit(put(&cluster, "a", "first")).await.unwrap();
@@ -90,7 +90,7 @@ async fn versions_older_than_the_lifetime_go_and_no_others() {
 /// back what was acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_record_survives_that_its_slot_is_forgotten() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let (slot, record) = (cluster.key("a-slot"), cluster.key("m-record"));
     cluster.split(&record).await;
     let engine = cluster.connect_with(config(&cluster)).await;
@@ -106,7 +106,7 @@ async fn a_committed_record_survives_that_its_slot_is_forgotten() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_longer_lifetime_is_no_reason_to_fail() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let before = cluster.connect_with(config(&cluster)).await.advance_gc(u64::MAX >> 1).await.unwrap();
     let longer = Config { gc_lifetime: LIFETIME * 2, ..config(&cluster) };
     let engine = cluster.connect_with(longer).await;
@@ -119,7 +119,7 @@ async fn a_longer_lifetime_is_no_reason_to_fail() {
 /// PD refuses it from 9.0 on, and names no reason by which it could be told from others.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_would_collect_less_than_another_store_does_not_fail() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     cluster.admin("/pd9").await;
     let store = async |service: &str| {
         let service = service.to_owned();
@@ -143,7 +143,7 @@ async fn who_would_collect_less_than_another_store_does_not_fail() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_whose_prefixes_are_the_same_path_each_keep_what_they_need() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let store = async |prefix: &str| {
         cluster.connect_with(Config { service: service_of("orlop", prefix), ..config(&cluster) }).await
     };
@@ -154,7 +154,7 @@ async fn stores_whose_prefixes_are_the_same_path_each_keep_what_they_need() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_another_service_holds_on_to_is_kept() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let engine = cluster.connect_with(config(&cluster)).await;
     let shared = engine.shared();
     let old = shared.timestamp().await.unwrap();
@@ -177,7 +177,7 @@ fn config_of_command(cluster: &Cluster) -> Config {
 /// `orlop migrate` can go on for days.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_command_needs_is_kept_as_long_as_it_reads_and_not_for_long_when_it_was_killed() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let engine = cluster.connect_with(config(&cluster)).await;
     let command = cluster.connect_with(config_of_command(&cluster)).await;
     let held_by = async || engine.advance_gc(u64::MAX >> 1).await.unwrap().held_by;
@@ -194,7 +194,7 @@ async fn what_a_command_needs_is_kept_as_long_as_it_reads_and_not_for_long_when_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_command_held_on_to_is_let_go_with_its_last_snapshot() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let engine = cluster.connect_with(config(&cluster)).await;
     let command = cluster.connect_with(config_of_command(&cluster)).await;
     let snapshot = command.snapshot().await.unwrap();
@@ -208,7 +208,7 @@ async fn what_a_command_held_on_to_is_let_go_with_its_last_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_stores_on_the_cluster_keep_what_they_need() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let short = cluster.connect_with(config(&cluster)).await;
     let long = Config {
         gc_lifetime: Duration::from_secs(1_000),

@@ -65,7 +65,7 @@ async fn leave_uncommitted(cluster: &Cluster, primary: &Bytes, secondary: &Bytes
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orphaned_secondary_lock_stops_no_read_after_its_time() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let (primary, secondary) = (cluster.key("a"), cluster.key("m"));
     let engine = cluster.connect().await;
     assert_eq!(engine.commit(batch_of(&cluster.key("slot"), &[(&secondary, "1")])).await, Ok(()));
@@ -78,7 +78,7 @@ async fn an_orphaned_secondary_lock_stops_no_read_after_its_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orphaned_secondary_lock_stops_no_commit_after_its_time() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let (primary, secondary) = (cluster.key("a"), cluster.key("m"));
     let engine = cluster.connect().await;
     leave_orphan(&cluster, &primary, &secondary).await;
@@ -90,7 +90,7 @@ async fn an_orphaned_secondary_lock_stops_no_commit_after_its_time() {
 /// Between the two keys lie regions that nobody leads: asked for their locks, they would refuse again and again.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orphan_is_looked_for_only_where_somebody_reads_or_writes() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let (locked, slot) = (cluster.key("m"), cluster.key("slot"));
     let between = ["n", "o", "p", "q", "r"].map(|name| cluster.key(name));
     let engine = cluster.connect().await;
@@ -114,7 +114,7 @@ async fn an_orphan_is_looked_for_only_where_somebody_reads_or_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settling_a_span_ends_what_the_dead_have_begun_at_once() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let (primary, secondary) = (cluster.key("a"), cluster.key("m"));
     let engine = cluster.connect().await;
     leave_uncommitted(&cluster, &primary, &secondary).await;
@@ -128,18 +128,24 @@ async fn settling_a_span_ends_what_the_dead_have_begun_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_dead_had_on_its_way_arrives_after_the_takeover_and_stops_nobody() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let record = cluster.key("m");
+    // First: a request that is on its way to a region as it was before would be refused, and leave no lock.
+    cluster.split(&record).await;
     let (owner, successor) = (cluster.connect().await, cluster.connect().await);
     assert_eq!(owner.commit(batch_of(&cluster.key("a1"), &[(&record, "1")])).await, Ok(()));
-    cluster.split(&record).await;
-    let region = cluster.admin(&format!("/region?key={}", super::cluster::text(&record))).await;
+    assert_eq!(values(&successor, &[&record]).await, [Some("1".into())], "and it is locked no more");
+    let region = cluster.region(&record).await;
     cluster.admin(&format!("/inject?method=KvPrewrite&kind=delay&ms=5000&region={region}")).await;
-    let slot = cluster.key("a2");
+    let (slot, sent_before) = (cluster.key("a2"), cluster.calls("KvPrewrite").await);
+    let has_begun = async {
+        while cluster.calls("KvPrewrite").await < sent_before + 2 {}
+        is_locked(&successor, &cluster).await;
+    };
     tokio::select! {
         answer = owner.commit(batch_of(&slot, &[(&record, "of the dead")])) => panic!("{answer:?}"),
         // The owner dies with one of its two locks written, and the other one on its way.
-        () = is_locked(&successor, &cluster) => {}
+        () = has_begun => {}
     }
     successor.settle(&[all(&cluster)]).await.unwrap();
     assert_eq!(lock_count(&successor, &cluster).await, 0);
@@ -153,7 +159,7 @@ async fn what_the_dead_had_on_its_way_arrives_after_the_takeover_and_stops_nobod
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settling_leaves_alone_what_is_elsewhere_and_keeps_what_is_committed() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let (slot, record) = (cluster.key("a"), cluster.key("m"));
     cluster.split(&record).await;
     let engine = cluster.connect().await;
@@ -167,7 +173,7 @@ async fn settling_leaves_alone_what_is_elsewhere_and_keeps_what_is_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_is_settled_under_its_feet_fails_or_succeeds_as_a_whole() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let record = cluster.key("m");
     cluster.split(&record).await;
     let (owner, successor) = (cluster.connect().await, cluster.connect().await);
@@ -186,11 +192,11 @@ async fn a_commit_that_is_settled_under_its_feet_fails_or_succeeds_as_a_whole() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_waits_for_a_commit_whose_primary_key_is_not_written_yet() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let (slot, record) = (cluster.key("a"), cluster.key("m"));
     cluster.split(&record).await;
     let (writer, reader) = (cluster.connect().await, cluster.connect().await);
-    let region = cluster.admin(&format!("/region?key={}", super::cluster::text(&slot))).await;
+    let region = cluster.region(&slot).await;
     cluster.admin(&format!("/inject?method=KvPrewrite&kind=delay&ms=300&region={region}")).await;
     let reading = async {
         // From when the secondary key is locked; the primary one is then most likely not.
@@ -205,7 +211,7 @@ async fn a_read_waits_for_a_commit_whose_primary_key_is_not_written_yet() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_collected_while_an_async_commit_of_somebody_else_has_left_a_lock() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let Some(cluster) = Cluster::with_own_clock() else { return };
     let engine = cluster.connect().await;
     let keys: Vec<Bytes> = (0..=LOCKS_PER_SCAN).map(|number| cluster.key(&format!("{number:06}"))).collect();
     cluster.inject("KvCommit", "refuse", &keys[0], 1_000).await;

@@ -65,7 +65,7 @@ async fn a_scan_over_many_regions_gives_each_record_once_and_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_asks_only_the_regions_that_it_needs() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let engine = filled(&cluster).await;
     for number in (0..RECORDS).step_by(100) {
         cluster.split(&key(&cluster, number)).await;
@@ -88,7 +88,7 @@ async fn a_page_asks_only_the_regions_that_it_needs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_empty_regions_several_are_asked_at_once_and_never_more_than_four() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let engine = filled(&cluster).await;
     // Seven hold nothing, and then come ten that would each fill the page.
     let empty = (1..7).map(|number| cluster.key(&format!("k-{number}")));
@@ -145,7 +145,7 @@ async fn values_that_do_not_fit_into_one_message_come_in_several() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_that_always_takes_longer_than_a_request_may_gets_to_its_end() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let engine = cluster.connect().await;
     engine.commit(batch_of(&key(&cluster, 0), &[])).await.unwrap();
     let delay = REQUEST_TIME_MAX.as_millis() + 500;
@@ -157,7 +157,7 @@ async fn a_scan_that_always_takes_longer_than_a_request_may_gets_to_its_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_that_goes_on_among_large_records_asks_for_few_although_small_ones_were_read_since() {
-    let Some(cluster) = Cluster::with_faults() else { return };
+    let cluster = Cluster::with_faults();
     let config = Config { clock: Arc::new(PacedClock::Slow), ..cluster.config() };
     let (engine, small) = (cluster.connect_with(config).await, [cluster.key("small")]);
     engine.commit(batch_of(&small[0], &[])).await.unwrap();

@@ -14,13 +14,13 @@ fn files(dir: &Path) -> Tls {
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_goes_over_tls_when_there_are_files_for_it() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(cluster) = Cluster::with_tls(dir.path()) else { return };
+    let cluster = Cluster::with_tls(dir.path());
     let engine = cluster.connect_with(Config { tls: Some(files(dir.path())), ..cluster.config() }).await;
     let (slot, record) = (cluster.key("slot"), cluster.key("record"));
     assert_eq!(engine.commit(batch_of(&slot, &[(&record, "1")])).await, Ok(()));
     assert_eq!(values(&engine, &[&slot, &record]).await, [Some("slot".into()), Some("1".into())]);
     // The calls to PD that are our own go the same way.
-    let everything = KeySpan { start: cluster.key(""), end: None };
+    let everything = KeySpan { start: cluster.key(""), end: Some(cluster.key("~")) };
     assert_eq!(engine.split_points(everything, 4).await, Ok(Vec::new()));
     engine.reclaim().await.unwrap();
 }
@@ -29,7 +29,7 @@ async fn everything_goes_over_tls_when_there_are_files_for_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_read_for_each_connection_to_pd() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(cluster) = Cluster::with_tls(dir.path()) else { return };
+    let cluster = Cluster::with_tls(dir.path());
     let tls = files(dir.path());
     let engine = cluster.connect_with(Config { tls: Some(tls.clone()), ..cluster.config() }).await;
     let pd = &engine.shared().pd;
@@ -44,8 +44,8 @@ async fn files_are_read_for_each_connection_to_pd() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_has_no_certificate_or_believes_another_authority_is_not_let_in() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let Some(cluster) = Cluster::with_tls(dir.path()) else { return };
-    let Some(_other) = Cluster::with_tls(other.path()) else { return };
+    let cluster = Cluster::with_tls(dir.path());
+    let _other = Cluster::with_tls(other.path());
     for tls in [None, Some(files(other.path()))] {
         let refused = TikvEngine::connect(Config { tls, ..cluster.config() }).await.err().unwrap();
         assert!(matches!(refused, ConnectError::Unreachable { .. }), "{refused}");

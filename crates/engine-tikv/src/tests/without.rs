@@ -6,21 +6,20 @@ use super::cluster::Cluster;
 
 #[test]
 fn r8_locks_are_settled_before_versions_are_forgotten() {
-    let Some(_) = Cluster::with_faults() else { return };
+    let Some(_) = Cluster::with_own_clock() else { return };
     let test = "tests::gc::a_committed_record_survives_that_its_slot_is_forgotten";
     assert!(is_found_by(PlantedBug::CollectsOverLocks, test).unwrap());
 }
 
 #[test]
 fn r8_a_snapshot_has_an_age() {
-    let Some(_) = Cluster::with_faults() else { return };
+    let Some(_) = Cluster::with_own_clock() else { return };
     let test = "tests::gc::a_snapshot_of_more_than_half_the_lifetime_fails_instead_of_missing_keys";
     assert!(is_found_by(PlantedBug::SnapshotOfAnyAge, test).unwrap());
 }
 
 #[test]
 fn r9_no_rollback_after_a_commit_request() {
-    let Some(_) = Cluster::with_faults() else { return };
     let test = "tests::answers::a_commit_whose_answer_is_lost_is_undetermined_and_the_batch_is_whole";
     assert!(is_found_by(PlantedBug::RollbackAfterCommit, test).unwrap());
 }
