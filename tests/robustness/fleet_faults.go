@@ -127,13 +127,9 @@ func cutOneOff(r *run) {
 }
 
 // failTheEngine has both steps of commits refused, delayed and left without their answers, and waits until all of that was met.
-// Then some of the next calls to TiKV fail in any of the ways that it knows.
+// Then PD does not know the regions that commits have to look for, and some of the next calls to TiKV fail in any of the ways
+// that it knows.
 func failTheEngine(r *run) {
-	if r.fleet.tikv.IsReal() {
-		r.Log("a real TiKV takes no faults to order: its regions move instead")
-		moveRegions(r)
-		return
-	}
 	r.fleet.engine("/clear")
 	for _, method := range []string{"KvPrewrite", "KvCommit"} {
 		for _, kind := range []string{"refuse", "delay", "lose"} {
@@ -141,6 +137,8 @@ func failTheEngine(r *run) {
 		}
 	}
 	harness.Eventually(r.T, "commits have met their faults", func() bool { return r.fleet.engine("/unmet") == "0" })
+	r.fleet.engine("/inject", "method", "GetRegion", "kind", "noregion", "count", "60")
+	r.fleet.engine("/inject", "method", "KvPrewrite", "kind", "notleader", "count", "3")
 	methods := []string{"KvPrewrite", "KvCommit", "KvGet", "KvBatchGet", "KvScan"}
 	kinds := []string{"busy", "notleader", "epoch", "regionnotfound", "refuse", "lose", "delay", "hang", "stall"}
 	for range 3 + r.random.Intn(4) {

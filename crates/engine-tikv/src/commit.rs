@@ -3,8 +3,7 @@
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Write};
-use tikv_client::transaction::HeartbeatOption;
-use tikv_client::{CheckLevel, Error, TimestampExt, Transaction, TransactionOptions};
+use tikv_client::{Error, TimestampExt};
 use tracing::{debug, warn};
 
 use crate::cursor::alone;
@@ -13,6 +12,7 @@ use crate::limits::{COMMIT_TIME_MAX, SETTLE_TIME_MAX};
 use crate::locks::Primary;
 use crate::retry::Tries;
 use crate::shared::Shared;
+use crate::transaction::Transaction;
 
 /// What became of one transaction.
 #[derive(Debug)]
@@ -73,8 +73,10 @@ impl Shared {
     }
 
     async fn commit_once(&self, batch: &Batch, tries: &mut Tries<'_>) -> Outcome {
+        let Some(primary) = primary(batch) else { return Outcome::Committed };
         let begun = self.config.clock.now();
-        let mut txn = match tries.run_once(self.filled(batch)).await {
+        let txn = match tries.run_once(self.transactions.begin(self.client.now(), batch, primary.key())).await
+        {
             Ok(Ok(txn)) => txn,
             Ok(Err(error)) => return Outcome::NotApplied(Cause::Other(text(&error))),
             Err(_) => {
@@ -84,60 +86,36 @@ impl Shared {
         };
         let begun = self.config.clock.now();
         let error = match tries.run_once(txn.commit()).await {
-            Ok(Ok(_)) => return Outcome::Committed,
+            Ok(Ok(())) => return Outcome::Committed,
             Ok(Err(error)) => error,
             Err(_) => {
                 self.took_too_long(tries, begun).await;
                 let took = self.config.clock.now().saturating_sub(begun);
                 let reason = Cause::Other(format!("TiKV did not carry it out within {took:?}"));
-                return self.settle(batch, &mut txn, reason).await;
+                return self.settle(primary, &txn, reason).await;
             }
         };
         self.heed(tries, &error).await;
         match refusal(&error) {
             Refusal::Exists(key) if inserts(batch).any(|inserted| *inserted == key) => {
-                self.roll_back(&mut txn).await;
+                self.roll_back(&txn).await;
                 Outcome::Taken(key)
             }
             Refusal::Exists(_) | Refusal::Conflict => {
-                self.roll_back(&mut txn).await;
+                self.roll_back(&txn).await;
                 self.taken(batch).await.unwrap_or_else(|| Outcome::NotApplied(Cause::Other(text(&error))))
             }
-            Refusal::Unclear => self.settle(batch, &mut txn, cause(&error)).await,
+            Refusal::Unclear => self.settle(primary, &txn, cause(&error)).await,
         }
-    }
-
-    /// A transaction at the present with the writes of `batch`, one of them its primary key.
-    async fn filled(&self, batch: &Batch) -> Result<Transaction, Error> {
-        // Neither async nor one-phase commit: `tikv-client` 0.4 is unsafe with the one, and leaves locks behind with
-        // the other when the cluster declines it.
-        // No heartbeat: it begins when a commit here has given up, and until then its task would stay behind every commit.
-        let options = TransactionOptions::new_optimistic()
-            .drop_check(CheckLevel::None)
-            .heartbeat_option(HeartbeatOption::NoHeartbeat);
-        let mut txn = self.client.now().begin_with_options(options).await?;
-        let primary = primary(batch);
-        // The first one to be added becomes the primary key.
-        let others = batch.writes.iter().filter(|write| !primary.is_some_and(|it| std::ptr::eq(it, *write)));
-        for write in primary.into_iter().chain(others) {
-            match write {
-                Write::Put(key, value) => txn.put(key.to_vec(), value.to_vec()).await?,
-                Write::Insert(key, value) => txn.insert(key.to_vec(), value.to_vec()).await?,
-                Write::Delete(key) => txn.delete(key.to_vec()).await?,
-            }
-        }
-        Ok(txn)
     }
 
     /// Finds out what became of a transaction that gave no clear answer. Its commit request, if it was sent, may be on
     /// its way: so nothing is rolled back before the primary key says that it is not committed.
-    async fn settle(&self, batch: &Batch, txn: &mut Transaction, cause: Cause) -> Outcome {
-        let Some(primary) = primary(batch) else { return Outcome::Committed };
+    async fn settle(&self, primary: &Write, txn: &Transaction, cause: Cause) -> Outcome {
         if is_planted(PlantedBug::RollbackAfterCommit) {
             self.roll_back(txn).await;
         }
-        let start = txn.start_timestamp();
-        let settled = self.settle_primary(primary.key(), &start).await;
+        let settled = self.settle_primary(primary.key(), txn.start()).await;
         match (settled, primary) {
             (Ok(Primary::Untouched), _) => {
                 self.roll_back(txn).await;
@@ -167,10 +145,10 @@ impl Shared {
 
     /// Takes back what a transaction has left, after a certain failure. What cannot be taken back now holds others up
     /// for as long as its locks live.
-    async fn roll_back(&self, txn: &mut Transaction) {
+    async fn roll_back(&self, txn: &Transaction) {
         let mut tries = self.tries(SETTLE_TIME_MAX);
         loop {
-            let reason = match tries.run(txn.rollback()).await {
+            let reason = match tries.run(txn.roll_back()).await {
                 Ok(Ok(())) => return,
                 // Asking again makes no space, and the leader has to hear of it before its lease is over.
                 Ok(Err(error)) if is_disk_full(&error) => {
@@ -183,7 +161,7 @@ impl Shared {
                 Err(_) => "it took too long".to_owned(),
             };
             if !tries.again().await {
-                let transaction = txn.start_timestamp().version();
+                let transaction = txn.start().version();
                 return warn!(transaction, reason, "a transaction was not rolled back");
             }
         }

@@ -6,6 +6,7 @@
 //! What always holds:
 //! - a batch is one optimistic transaction with the plain two-phase commit, and its first insert is the primary key:
 //!   whether the batch is applied is decided at that one key, atomically;
+//! - no commit is reported as applied unless TiKV has said so of its primary key, and before that has locked every key;
 //! - no commit is reported as not applied unless it never can be: either its commit request was never sent, or its
 //!   primary key was looked at after it had been settled for ever;
 //! - a transaction is rolled back after every certain failure, and never while it may have been committed: that would
@@ -37,6 +38,7 @@ mod snapshot;
 #[cfg(all(test, feature = "cluster-tests"))]
 mod tests;
 mod together;
+mod transaction;
 mod unreached;
 
 pub use config::{Collecting, Config, ConfigError, Tls, service_of};

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-/// How long one request to TiKV or PD may take. `tikv-client` sends it again after that.
+/// How long one request to TiKV or PD may take. It is sent again after that.
 pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long one try of a read or a commit may take. Connecting with a store that swallows what it is sent takes `tikv-client` two
 /// minutes.
@@ -34,9 +34,18 @@ pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// TiKV takes keys of 4 KiB (storage.max-key-size; 8 KiB in newer versions) in an encoding of its own, which adds an eighth.
 pub(crate) const TIKV_RECORD_KEY_BYTES_MAX: usize = 3600;
-/// `tikv-client` 0.4 sends a transaction in parts of 16 KiB, and makes for each of them a copy of the whole and a list of all its keys:
-/// time and memory grow with the square of its size. So much makes some 32 parts.
+/// A batch begins anew when TiKV is too busy for one of its parts, and all its writes wait for the slowest.
 pub(crate) const TIKV_BATCH_BYTES_MAX: usize = 512 << 10;
+/// Keys and values in one request of a transaction, beyond the first. Each becomes one entry of its region's Raft log.
+pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
+/// Requests of one transaction that are under way.
+pub(crate) const PARTS_AT_ONCE_MAX: usize = 16;
+/// Transactions whose secondary keys are being committed behind their answers. Of more, the locks stay until somebody meets them.
+pub(crate) const COMMITS_BEHIND_MAX: usize = 4096;
+/// For how long the locks of a small transaction live: `defaultLockTTL` of client-go.
+pub(crate) const LOCK_TIME_MIN: Duration = Duration::from_secs(3);
+/// And those of the largest: its `ManagedLockTTL`.
+pub(crate) const LOCK_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The largest message that is taken from TiKV: above the largest record that a batch can hold.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 128 << 20;

@@ -1,4 +1,4 @@
-//! The calls to PD that `tikv-client` does not offer: where regions end, and how far a service allows to collect.
+//! The calls to PD that `tikv-client` does not offer: where regions end and who leads them, and how far a service allows to collect.
 
 mod codec;
 mod messages;
@@ -22,13 +22,14 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tracing::warn;
 
-pub(crate) use self::codec::encode_key;
-use self::codec::{decode_key, encode_before};
+use self::codec::{decode_key, encode_before, encode_key};
 use self::messages::{
-    GetMembersRequest, GetMembersResponse, GetRegionRequest, GetRegionResponse, Region, RequestHeader,
-    ResponseHeader, ScanRegionsRequest, ScanRegionsResponse, UpdateGcSafePointRequest,
-    UpdateGcSafePointResponse, UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
+    GetMembersRequest, GetMembersResponse, GetRegionRequest, GetRegionResponse, GetStoreRequest,
+    GetStoreResponse, Region, RequestHeader, ResponseHeader, ScanRegionsRequest, ScanRegionsResponse, Store,
+    UpdateGcSafePointRequest, UpdateGcSafePointResponse, UpdateServiceGcSafePointRequest,
+    UpdateServiceGcSafePointResponse,
 };
+pub(crate) use self::messages::{Peer, RegionEpoch};
 use crate::config::{Config, ConfigError, Tls};
 use crate::limits::{CONNECT_TIME_MAX, PD_MEMBERS_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX};
 
@@ -65,6 +66,20 @@ pub(crate) struct RegionSpan {
     pub(crate) end: Option<Bytes>,
 }
 
+impl RegionSpan {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && self.end.as_deref().is_none_or(|end| key < end)
+    }
+}
+
+/// A region, and all that a request to it has to name.
+pub(crate) struct Located {
+    pub(crate) span: RegionSpan,
+    pub(crate) id: u64,
+    pub(crate) epoch: Option<RegionEpoch>,
+    pub(crate) leader: Peer,
+}
+
 /// The least of all service safe points, and whose it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeastSafePoint {
@@ -98,6 +113,7 @@ macro_rules! call {
 
 call!(GetMembersRequest, GetMembersResponse, "/pdpb.PD/GetMembers");
 call!(GetRegionRequest, GetRegionResponse, "/pdpb.PD/GetRegion");
+call!(GetStoreRequest, GetStoreResponse, "/pdpb.PD/GetStore");
 call!(ScanRegionsRequest, ScanRegionsResponse, "/pdpb.PD/ScanRegions");
 call!(UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse, "/pdpb.PD/UpdateServiceGCSafePoint");
 
@@ -156,10 +172,31 @@ impl Pd {
     }
 
     async fn region_at(&self, region_key: Vec<u8>) -> Result<RegionSpan, PdError> {
+        span_of(&self.region_and_leader(region_key).await?.0)
+    }
+
+    /// The region that holds `key`, if it has a leader.
+    pub(crate) async fn locate(&self, key: &[u8]) -> Result<Located, PdError> {
+        let (region, leader) = self.region_and_leader(encode_key(key)).await?;
+        let leader = leader.filter(|leader| leader.store_id != 0);
+        let leader = leader.ok_or_else(|| PdError(format!("region {} has no leader", region.id)))?;
+        Ok(Located { span: span_of(&region)?, id: region.id, epoch: region.region_epoch, leader })
+    }
+
+    async fn region_and_leader(&self, region_key: Vec<u8>) -> Result<(Region, Option<Peer>), PdError> {
         let ask = |header| GetRegionRequest { header, region_key: region_key.clone() };
-        let response = self.ask(ask).await?;
-        let region = response.region.ok_or_else(|| PdError("no region holds the key".to_owned()))?;
-        span_of(&region)
+        let GetRegionResponse { region, leader, .. } = self.ask(ask).await?;
+        Ok((region.ok_or_else(|| PdError("no region holds the key".to_owned()))?, leader))
+    }
+
+    /// A new connection with a store, at the address that it has now. The error says why there is none.
+    pub(crate) async fn connect_with_store(&self, store_id: u64) -> Result<Channel, String> {
+        let asked = self.ask(|header| GetStoreRequest { header, store_id }).await;
+        let Store { address } =
+            asked.map_err(|error| error.to_string())?.store.ok_or("PD does not know it")?;
+        connect(&address, &security(&self.tls)?)
+            .await
+            .map_err(|PdError(reason)| format!("{address}: {reason}"))
     }
 
     /// Regions in order, the first of them with `start`, up to the one that reaches `end` or [`REGIONS_PER_ASK`].

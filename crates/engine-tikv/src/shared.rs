@@ -15,6 +15,7 @@ use crate::readers::Readers;
 use crate::regions::Regions;
 use crate::retry::Tries;
 use crate::together::Together;
+use crate::transaction::Transactions;
 use crate::unreached::Unreached;
 
 /// What the engine and its snapshots have in common.
@@ -22,6 +23,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) client: Client,
     pub(crate) pd: Arc<Pd>,
+    pub(crate) transactions: Transactions,
     pub(crate) readers: Readers,
     /// Those that ask PD for the time.
     pub(crate) time: Together<Timestamp>,
@@ -44,6 +46,7 @@ impl Shared {
         Shared {
             config,
             client,
+            transactions: Transactions::new(pd.clone()),
             pd,
             readers: Readers::new(),
             time: Together::default(),
@@ -79,7 +82,7 @@ impl Shared {
 
     /// Heeds what an error asks for before the next try.
     ///
-    /// `tikv-client` 0.4 keeps a region's leader that took no connection, and never asks PD again, which names another one after an
+    /// `tikv-client` 0.4 keeps a region's leader that took no connection or is no more, and never asks PD again, which names another one after an
     /// election: only a new client does. TiKV elects after 10 to 20 s, and until then PD names the dead one.
     pub(crate) async fn heed(&self, tries: &mut Tries<'_>, error: &Error) {
         tries.heed(error);

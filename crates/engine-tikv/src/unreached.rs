@@ -10,7 +10,7 @@ use crate::limits::UNREACHED_KEYS_MAX;
 pub(crate) struct Unreached(Mutex<Vec<Bytes>>);
 
 impl Unreached {
-    /// Something with these keys was given up. `tikv-client` does not say at which of them: of many, some from all over are kept.
+    /// Something with these keys was given up. It is not known at which of them: of many, some from all over are kept.
     pub(crate) fn note(&self, mut keys: Vec<&[u8]>) {
         keys.sort_unstable();
         let step = keys.len().div_ceil(UNREACHED_KEYS_MAX).max(1);

@@ -46,10 +46,54 @@ pub(super) struct Member {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Region {
+    #[prost(uint64, tag = "1")]
+    pub(super) id: u64,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) start_key: Vec<u8>,
     #[prost(bytes = "vec", tag = "3")]
     pub(super) end_key: Vec<u8>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) region_epoch: Option<RegionEpoch>,
+}
+
+/// Counts the changes of a region's replicas, and those of its borders.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RegionEpoch {
+    #[prost(uint64, tag = "1")]
+    conf_ver: u64,
+    #[prost(uint64, tag = "2")]
+    version: u64,
+}
+
+/// A replica of a region.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Peer {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) store_id: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Store {
+    #[prost(string, tag = "2")]
+    pub(super) address: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GetStoreRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub(super) store_id: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GetStoreResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<ResponseHeader>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) store: Option<Store>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -66,6 +110,8 @@ pub(super) struct GetRegionResponse {
     pub(super) header: Option<ResponseHeader>,
     #[prost(message, optional, tag = "2")]
     pub(super) region: Option<Region>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) leader: Option<Peer>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use base::{Clock, SystemClock};
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine};
+use engine::{Batch, CommitError, Direction, Engine, KeySpan, Scan};
 use futures_util::FutureExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of, values};
+use crate::limits::PART_BYTES_MAX;
 use crate::{Config, ConnectError, TikvEngine};
 
 /// So many faults in a row exhaust the retries of one request.
@@ -84,6 +85,85 @@ async fn a_batch_that_cannot_be_prewritten_is_unavailable_and_leaves_nothing_beh
     let other = two.cluster.connect().await;
     assert_eq!(two.found(&other).await, [false, false]);
     assert_eq!(other.commit(two.batch()).await, Ok(()));
+}
+
+/// PD that was started again knows of no region until its leader has reported, and gives timestamps all the while.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_is_not_acknowledged_while_pd_does_not_say_where_a_part_of_it_belongs() {
+    for knows_where_the_slot_is in [true, false] {
+        let two = TwoRegions::start().await;
+        let config = Config { clock: Arc::new(PacedClock::Fast), ..two.cluster.config() };
+        let engine = two.cluster.connect_with(config).await;
+        if knows_where_the_slot_is {
+            assert_eq!(engine.commit(batch_of(&two.cluster.key("a-earlier"), &[])).await, Ok(()));
+        }
+        two.cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
+        let answer = engine.commit(two.batch()).await;
+        two.cluster.admin("/clear").await;
+        let found = two.found(&two.cluster.connect().await).await;
+        assert!(answer.is_err() && found == [false, false], "{answer:?}, and there are {found:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_key_that_is_locked_and_then_nowhere_to_be_found_is_not_taken_for_committed() {
+    let two = TwoRegions::start().await;
+    let config = Config { clock: Arc::new(PacedClock::Fast), ..two.cluster.config() };
+    let engine = two.cluster.connect_with(config).await;
+    assert_eq!(engine.commit(batch_of(&two.cluster.key("a-earlier"), &[])).await, Ok(()));
+    two.cluster.inject("KvCommit", "notleader", &two.slot, 1).await;
+    two.cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
+    let answer = engine.commit(batch_of(&two.slot, &[])).await;
+    assert!(answer.is_err(), "{answer:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_takes_nothing_for_absent_while_pd_does_not_say_where_it_is() {
+    let two = TwoRegions::start().await;
+    assert_eq!(two.cluster.connect().await.commit(two.batch()).await, Ok(()));
+    let config = Config { clock: Arc::new(PacedClock::Fast), ..two.cluster.config() };
+    let snapshot = two.cluster.connect_with(config).await.snapshot().await.unwrap();
+    assert!(snapshot.get(&two.slot).await.unwrap().is_some());
+    two.cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
+    let keys = [two.slot.clone(), two.record.clone()];
+    let scan = Scan {
+        span: KeySpan { start: two.slot.clone(), end: Some(two.cluster.key("z")) },
+        direction: Direction::Forward,
+        records_max: 10,
+        bytes_max: 1 << 20,
+        values: true,
+    };
+    let (one, both, page) =
+        tokio::join!(snapshot.get(&two.record), snapshot.get_many(&keys), snapshot.scan(&scan));
+    assert!(one.is_err() && both.is_err() && page.is_err(), "{one:?} {both:?} {page:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_batch_goes_in_parts_of_which_only_the_refused_one_is_sent_again() {
+    let cluster = Cluster::with_faults();
+    let engine = cluster.connect().await;
+    let keys: Vec<Bytes> = (0..30).map(|number| cluster.key(&format!("{number:02}"))).collect();
+    let mut batch = Batch::new();
+    for key in keys.iter().rev() {
+        // Three fit into a part, with their keys.
+        batch.insert(key.clone(), vec![7; PART_BYTES_MAX / 4]);
+    }
+    cluster.inject("KvPrewrite", "epoch", &keys[0], 1).await;
+    assert_eq!(engine.commit(batch).await, Ok(()));
+    assert_eq!(cluster.calls("KvPrewrite").await, 10 + 1);
+    assert!(values(&engine, &keys.iter().collect::<Vec<_>>()).await.iter().all(Option::is_some));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_asks_pd_for_no_region_that_it_knows_or_whose_new_leader_a_store_names() {
+    let two = TwoRegions::start().await;
+    let engine = two.cluster.connect().await;
+    assert_eq!(engine.commit(batch_of(&two.slot, &[])).await, Ok(()));
+    let region = two.cluster.region(&two.slot).await;
+    two.cluster.admin(&format!("/transfer?region={region}")).await;
+    two.cluster.admin("/clear").await;
+    assert_eq!(engine.commit(batch_of(&two.cluster.key("b-slot"), &[])).await, Ok(()));
+    assert_eq!((two.cluster.calls("KvPrewrite").await, two.cluster.calls("GetRegion").await), (2, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

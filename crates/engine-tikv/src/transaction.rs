@@ -1,0 +1,259 @@
+//! The two-phase commit of one optimistic transaction (Percolator, as client-go does it): all keys are locked, then the primary
+//! one is committed, which decides, and the others behind the answer.
+//!
+//! Not by `tikv-client` 0.4: that leaves out the keys whose region PD does not name, and reports success (ADR 0028). Here a step is
+//! done when a store has answered for each of its keys, and in no other way. Timestamps, the resolving of others' locks and the type
+//! of errors are still those of `tikv-client`.
+
+mod messages;
+mod routes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::Batch;
+use futures_util::stream::{self, StreamExt};
+use tikv_client::backoff::DEFAULT_REGION_BACKOFF;
+use tikv_client::{Backoff, Error, ProtoKeyError, Timestamp, TimestampExt, TransactionClient};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use self::messages::{BatchRollbackRequest, CommitRequest, Mutation, PrewriteRequest, Step};
+use self::routes::{Route, Routes};
+use crate::error::{busy, is_entry_too_large, text};
+use crate::limits::{
+    COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, PART_BYTES_MAX, PARTS_AT_ONCE_MAX,
+};
+use crate::pd::Pd;
+
+/// For how long the locks of a transaction of 1 MiB live. It grows with the root of the size, as in client-go (`ttlFactor`).
+const LOCK_TIME_OF_A_MIB: Duration = Duration::from_secs(6);
+
+/// What the transactions of an engine have in common. Clones are the same.
+#[derive(Clone)]
+pub(crate) struct Transactions {
+    routes: Arc<Routes>,
+    /// A permit for each whose secondary keys are being committed.
+    behind: Arc<Semaphore>,
+}
+
+/// One try of a batch. Dropping it, or one of its calls, takes nothing back.
+pub(crate) struct Transaction {
+    sender: Sender,
+    primary: Bytes,
+    /// In the order of their keys.
+    mutations: Vec<Mutation>,
+}
+
+/// Sends the steps of one transaction.
+#[derive(Clone)]
+struct Sender {
+    all: Transactions,
+    client: TransactionClient,
+    start: Timestamp,
+}
+
+/// What goes to a store in one request.
+struct Part<'m> {
+    route: Route,
+    mutations: Vec<&'m Mutation>,
+}
+
+/// Why a part is not known to be carried out.
+enum Setback {
+    /// Locks of others were in the way, and are gone now.
+    Cleared,
+    /// Sending it again may help, after a pause.
+    Passing(Error),
+    /// It does not, or not before whoever asked has done something about it.
+    Lasting(Error),
+}
+
+impl Transactions {
+    pub(crate) fn new(pd: Arc<Pd>) -> Transactions {
+        Transactions {
+            routes: Arc::new(Routes::new(pd)),
+            behind: Arc::new(Semaphore::new(COMMITS_BEHIND_MAX)),
+        }
+    }
+
+    /// One at the present with the writes of `batch`, of whose keys `primary` is one. No store is asked yet.
+    pub(crate) async fn begin(
+        &self,
+        client: TransactionClient,
+        batch: &Batch,
+        primary: &Bytes,
+    ) -> Result<Transaction, Error> {
+        let start = client.current_timestamp().await?;
+        let mut mutations: Vec<Mutation> = batch.writes.iter().map(Mutation::from).collect();
+        mutations.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        Ok(Transaction {
+            sender: Sender { all: self.clone(), client, start },
+            primary: primary.clone(),
+            mutations,
+        })
+    }
+}
+
+impl Transaction {
+    /// Its timestamp, by which TiKV knows it.
+    pub(crate) fn start(&self) -> &Timestamp {
+        &self.sender.start
+    }
+
+    /// `Ok`: the store of the primary key has said that it is committed, after those of all keys had said that they are locked.
+    /// After an error it may be committed too. The caller limits the time.
+    pub(crate) async fn commit(&self) -> Result<(), Error> {
+        let start_version = self.start().version();
+        let prewrite = PrewriteRequest {
+            primary_lock: self.primary.clone(),
+            start_version,
+            lock_ttl: lock_time(self.mutations.iter().map(size).sum()).as_millis() as u64,
+            txn_size: self.mutations.len() as u64,
+            ..PrewriteRequest::default()
+        };
+        self.sender.carry_out(&prewrite, &self.mutations).await?;
+        let commit_version = self.sender.client.current_timestamp().await?.version();
+        let commit = CommitRequest { start_version, commit_version, ..CommitRequest::default() };
+        let keys = self.mutations.iter().map(Mutation::without_value);
+        let (primary, secondaries): (Vec<_>, Vec<_>) =
+            keys.partition(|mutation| mutation.key == self.primary);
+        self.sender.carry_out(&commit, &primary).await?;
+        self.commit_behind(commit, secondaries);
+        Ok(())
+    }
+
+    /// Nobody waits for it. Locks that stay are committed by whoever meets them.
+    fn commit_behind(&self, commit: CommitRequest, secondaries: Vec<Mutation>) {
+        if secondaries.is_empty() {
+            return;
+        }
+        let Ok(permit) = self.sender.all.behind.clone().try_acquire_owned() else { return };
+        let (mut task, sender) = (JoinSet::new(), self.sender.clone());
+        task.spawn(async move {
+            let _permit = permit;
+            match timeout(COMMIT_TIME_MAX, sender.carry_out(&commit, &secondaries)).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => debug!(reason = text(&error), "secondary keys stay locked"),
+                Err(_) => debug!("secondary keys stay locked: committing them took too long"),
+            }
+        });
+        task.detach_all();
+    }
+
+    /// Takes its locks away, also those that are still on their way. It must be certain that it is not committed.
+    pub(crate) async fn roll_back(&self) -> Result<(), Error> {
+        let rollback = BatchRollbackRequest { start_version: self.start().version(), ..Default::default() };
+        self.sender.carry_out(&rollback, &self.mutations).await
+    }
+}
+
+impl Sender {
+    /// Sends the step for all these, which are in order, and then again for those that were not answered for: with ten pauses at
+    /// most, of 1.5 s together. Each step may be carried out twice. The error holds those of all parts.
+    async fn carry_out(&self, step: &impl Step, mutations: &[Mutation]) -> Result<(), Error> {
+        let mut open: Vec<&Mutation> = mutations.iter().collect();
+        let mut backoff = DEFAULT_REGION_BACKOFF;
+        while !open.is_empty() {
+            let (mut errors, mut lasts) = (Vec::new(), false);
+            for (mutations, setback) in self.round(step, std::mem::take(&mut open)).await {
+                open.extend(mutations);
+                lasts |= matches!(setback, Setback::Lasting(_));
+                if let Setback::Passing(error) | Setback::Lasting(error) = setback {
+                    errors.push(error);
+                }
+            }
+            open.sort_unstable_by_key(|mutation| &mutation.key);
+            if !errors.is_empty() {
+                match backoff.next_delay_duration() {
+                    Some(pause) if !lasts => sleep(pause).await,
+                    _ => return Err(joined(errors)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the step once. Answers all that it is not known to be carried out for, and why.
+    async fn round<'m>(
+        &self,
+        step: &impl Step,
+        mutations: Vec<&'m Mutation>,
+    ) -> Vec<(Vec<&'m Mutation>, Setback)> {
+        let (mut sends, mut open, mut rest) = (Vec::new(), Vec::new(), mutations.as_slice());
+        while let Some(first) = rest.first() {
+            match self.all.routes.of(&first.key).await {
+                Ok(route) => sends.push(self.send(step, Part::take(route, &mut rest))),
+                Err(error) => {
+                    open.push((rest.to_vec(), Setback::Passing(Error::StringError(error.to_string()))));
+                    break;
+                }
+            }
+        }
+        let mut sends = stream::iter(sends).buffer_unordered(PARTS_AT_ONCE_MAX);
+        while let Some(sent) = sends.next().await {
+            open.extend(sent.err());
+        }
+        open
+    }
+
+    async fn send<'m>(&self, step: &impl Step, part: Part<'m>) -> Result<(), (Vec<&'m Mutation>, Setback)> {
+        let setback = match self.all.routes.send(&part.route, step, &part.mutations).await {
+            Ok(objections) if objections.is_empty() => return Ok(()),
+            Ok(objections) => self.resolve(objections).await,
+            Err(error) if busy(&error).is_some() || is_entry_too_large(&error) => Setback::Lasting(error),
+            Err(error) => Setback::Passing(error),
+        };
+        Err((part.mutations, setback))
+    }
+
+    /// Where nothing but locks is in the way, those go whose transactions are decided.
+    async fn resolve(&self, objections: Vec<ProtoKeyError>) -> Setback {
+        if objections.iter().any(|objection| objection.locked.is_none()) {
+            return Setback::Lasting(Error::MultipleKeyErrors(
+                objections.into_iter().map(Error::from).collect(),
+            ));
+        }
+        let locks = objections.into_iter().filter_map(|objection| objection.locked).collect();
+        // Boxed: it is large and rare.
+        match Box::pin(self.client.resolve_locks(locks, self.start.clone(), Backoff::no_backoff())).await {
+            Ok(alive) if alive.is_empty() => Setback::Cleared,
+            Ok(alive) => Setback::Passing(Error::ResolveLockError(alive)),
+            Err(error) => Setback::Lasting(error),
+        }
+    }
+}
+
+impl<'m> Part<'m> {
+    /// Takes the first of `rest`, however large, and those behind it that lie in the region and fit.
+    fn take(route: Route, rest: &mut &[&'m Mutation]) -> Part<'m> {
+        let mut bytes = 0;
+        let fits = |mutation: &&&Mutation| {
+            bytes += size(mutation);
+            bytes <= PART_BYTES_MAX && route.span.contains(&mutation.key)
+        };
+        let (mutations, others) = rest.split_at(rest.iter().take_while(fits).count().max(1));
+        *rest = others;
+        Part { route, mutations: mutations.to_vec() }
+    }
+}
+
+fn size(mutation: &Mutation) -> usize {
+    mutation.key.len() + mutation.value.len()
+}
+
+/// For how long nobody who meets a lock of a transaction of this size takes its owner for dead.
+fn lock_time(bytes: usize) -> Duration {
+    let mebibytes = bytes as f64 / f64::from(1 << 20);
+    LOCK_TIME_OF_A_MIB.mul_f64(mebibytes.sqrt()).clamp(LOCK_TIME_MIN, LOCK_TIME_MAX)
+}
+
+fn joined(errors: Vec<Error>) -> Error {
+    match <[Error; 1]>::try_from(errors) {
+        Ok([error]) => error,
+        Err(errors) => Error::ExtractedErrors(errors),
+    }
+}

@@ -1,0 +1,136 @@
+//! The messages of TiKV's protocol (`kvrpcpb`) for a two-phase commit, with the fields that are used here.
+
+use bytes::Bytes;
+use engine::Write;
+use prost::Message;
+use tikv_client::{ProtoKeyError, ProtoRegionError};
+
+use crate::pd::{Peer, RegionEpoch};
+
+/// Whom a request is meant for. TiKV refuses it when the region or its leader is not like this any more.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Context {
+    #[prost(uint64, tag = "1")]
+    pub(super) region_id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub(super) region_epoch: Option<RegionEpoch>,
+    #[prost(message, required, tag = "3")]
+    pub(super) peer: Peer,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Mutation {
+    #[prost(int32, tag = "1")]
+    op: i32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) key: Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) value: Bytes,
+}
+
+const PUT: i32 = 0;
+const DELETE: i32 = 1;
+const INSERT: i32 = 4;
+
+impl From<&Write> for Mutation {
+    fn from(write: &Write) -> Mutation {
+        match write.clone() {
+            Write::Put(key, value) => Mutation { op: PUT, key, value },
+            Write::Insert(key, value) => Mutation { op: INSERT, key, value },
+            Write::Delete(key) => Mutation { op: DELETE, key, value: Bytes::new() },
+        }
+    }
+}
+
+impl Mutation {
+    /// All that commit and rollback need of it.
+    pub(super) fn without_value(&self) -> Mutation {
+        Mutation { op: self.op, key: self.key.clone(), value: Bytes::new() }
+    }
+}
+
+/// A step of a transaction. It is made once, without keys, and filled in for each part.
+pub(super) trait Step: Message + Clone + 'static {
+    const PATH: &'static str;
+
+    /// The request for these, which lie in that region.
+    fn of(&self, context: Context, mutations: &[&Mutation]) -> Self;
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct PrewriteRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) context: Option<Context>,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) mutations: Vec<Mutation>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) primary_lock: Bytes,
+    #[prost(uint64, tag = "4")]
+    pub(super) start_version: u64,
+    /// Milliseconds from the start.
+    #[prost(uint64, tag = "5")]
+    pub(super) lock_ttl: u64,
+    /// The keys of the transaction. Of few, other clients resolve each lock by itself instead of all in its region.
+    #[prost(uint64, tag = "8")]
+    pub(super) txn_size: u64,
+}
+
+impl Step for PrewriteRequest {
+    const PATH: &'static str = "/tikvpb.Tikv/KvPrewrite";
+
+    fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
+        let mutations = mutations.iter().copied().cloned().collect();
+        PrewriteRequest { context: Some(context), mutations, ..self.clone() }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct CommitRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) context: Option<Context>,
+    #[prost(uint64, tag = "2")]
+    pub(super) start_version: u64,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub(super) keys: Vec<Bytes>,
+    #[prost(uint64, tag = "4")]
+    pub(super) commit_version: u64,
+}
+
+impl Step for CommitRequest {
+    const PATH: &'static str = "/tikvpb.Tikv/KvCommit";
+
+    fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
+        CommitRequest { context: Some(context), keys: keys(mutations), ..*self }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct BatchRollbackRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) context: Option<Context>,
+    #[prost(uint64, tag = "2")]
+    pub(super) start_version: u64,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub(super) keys: Vec<Bytes>,
+}
+
+impl Step for BatchRollbackRequest {
+    const PATH: &'static str = "/tikvpb.Tikv/KvBatchRollback";
+
+    fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
+        BatchRollbackRequest { context: Some(context), keys: keys(mutations), ..*self }
+    }
+}
+
+fn keys(mutations: &[&Mutation]) -> Vec<Bytes> {
+    mutations.iter().map(|mutation| mutation.key.clone()).collect()
+}
+
+/// The answer to each of the three. Those of commit and rollback have one error at most, which on the wire is a list of one.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Response {
+    #[prost(message, optional, boxed, tag = "1")]
+    pub(super) region_error: Option<Box<ProtoRegionError>>,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) errors: Vec<ProtoKeyError>,
+}
