@@ -239,7 +239,7 @@ spec:
   updateStrategy:
     type: RollingUpdate
   # Clients and the other servers learn the new address of one that is back before the next one goes.
-  minReadySeconds: 35
+  minReadySeconds: 65
   selector:
     matchLabels:
       app.kubernetes.io/name: store

@@ -18,6 +18,7 @@ permissions: |
 extraArgs: [--log-level=debug, --cache-bytes=268435456]
 listenAddress: "[::]"
 clusterDomain: cluster.example
+minReadySeconds: 65
 resources:
   requests: {cpu: "4", memory: 16Gi}
   limits: {memory: 16Gi}
