@@ -30,6 +30,7 @@ mod pd;
 mod portion;
 mod read;
 mod readers;
+mod region_map;
 mod regions;
 mod retry;
 mod scan;

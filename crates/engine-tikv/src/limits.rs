@@ -74,6 +74,8 @@ pub(crate) const REGIONS_PER_ASK: usize = 1024;
 pub(crate) const BORDERS_MAX: usize = 1 << 16;
 /// Regions whose borders are remembered. They are forgotten all together when there are more.
 pub(crate) const REGIONS_KEPT_MAX: usize = 1 << 14;
+/// Stores that commits keep a connection with. All are closed when there are more: those of removed stores would add up.
+pub(crate) const STORES_KEPT_MAX: usize = 1 << 10;
 /// How long a border is believed. An old one costs time, never a record.
 pub(crate) const REGION_TIME_MAX: Duration = Duration::from_secs(60);
 

@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::Clock;
@@ -7,22 +6,17 @@ use engine::{Direction, KeySpan};
 use parking_lot::Mutex;
 
 use crate::cursor::is_empty;
-use crate::limits::{BORDERS_MAX, REGION_TIME_MAX, REGIONS_KEPT_MAX, REGIONS_PER_ASK};
+use crate::limits::{BORDERS_MAX, REGION_TIME_MAX, REGIONS_PER_ASK};
 use crate::pd::{Pd, PdError, RegionSpan};
+use crate::region_map::RegionMap;
 
 /// Where regions end, as far as it was asked for lately.
 ///
 /// A hint: who reads by a border that has moved reads the same records, with a request more or less.
 #[derive(Default)]
 pub(crate) struct Regions {
-    /// By their start. Never locked over a call to PD.
-    known: Mutex<BTreeMap<Bytes, Known>>,
-}
-
-#[derive(Clone)]
-struct Known {
-    end: Option<Bytes>,
-    asked_at: Duration,
+    /// With when each was asked for. Never locked over a call to PD.
+    known: Mutex<RegionMap<Duration>>,
 }
 
 impl Regions {
@@ -78,27 +72,15 @@ impl Regions {
 
     fn lookup(&self, clock: &dyn Clock, span: &KeySpan, direction: Direction) -> Option<RegionSpan> {
         let known = self.known.lock();
-        let (start, region) = match (direction, &span.end) {
-            (Direction::Forward, _) => known.range(..=span.start.clone()).next_back()?,
-            (Direction::Backward, Some(end)) => known.range(..end.clone()).next_back()?,
-            (Direction::Backward, None) => known.iter().next_back()?,
+        let (region, asked_at) = match direction {
+            Direction::Forward => known.holding(&span.start)?,
+            Direction::Backward => known.before(span.end.as_deref())?,
         };
-        let reaches = match (direction, &region.end, &span.end) {
-            (_, None, _) => true,
-            (Direction::Forward, Some(end), _) => *end > span.start,
-            (Direction::Backward, Some(end), Some(wanted)) => end >= wanted,
-            (Direction::Backward, Some(_), None) => false,
-        };
-        let fresh = clock.now().saturating_sub(region.asked_at) < REGION_TIME_MAX;
-        (reaches && fresh).then(|| RegionSpan { start: start.clone(), end: region.end.clone() })
+        (clock.now().saturating_sub(*asked_at) < REGION_TIME_MAX).then(|| region.clone())
     }
 
     fn learn(&self, clock: &dyn Clock, region: &RegionSpan) {
-        let mut known = self.known.lock();
-        if known.len() >= REGIONS_KEPT_MAX {
-            known.clear();
-        }
-        known.insert(region.start.clone(), Known { end: region.end.clone(), asked_at: clock.now() });
+        self.known.lock().insert(region.clone(), clock.now());
     }
 }
 

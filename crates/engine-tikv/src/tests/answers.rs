@@ -155,6 +155,21 @@ async fn a_large_batch_goes_in_parts_of_which_only_the_refused_one_is_sent_again
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_parts_for_one_store_share_a_try_to_connect_that_fails() {
+    let cluster = Cluster::with_faults();
+    let engine = cluster.connect().await;
+    let mut batch = Batch::new();
+    for name in ["a", "b", "c"] {
+        batch.insert(cluster.key(name), vec![7; PART_BYTES_MAX]);
+    }
+    cluster.admin("/clear").await;
+    // A try asks twice.
+    cluster.admin("/inject?method=GetStore&kind=refuse&count=2").await;
+    assert_eq!(engine.commit(batch).await, Ok(()));
+    assert_eq!(cluster.calls("GetStore").await, 2 + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_commit_asks_pd_for_no_region_that_it_knows_or_whose_new_leader_a_store_names() {
     let two = TwoRegions::start().await;
     let engine = two.cluster.connect().await;

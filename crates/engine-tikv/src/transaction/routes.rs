@@ -1,10 +1,8 @@
 //! Which store leads the region of a key, and the connection with it. Whatever fails is forgotten, and PD is asked again.
 
-use std::collections::{BTreeMap, HashMap};
-use std::ops::Bound;
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tikv_client::{Error, ProtoKeyError, ProtoRegionError};
 use tokio::sync::OnceCell;
@@ -16,17 +14,21 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
 use super::messages::{Context, Mutation, Response, Step};
-use crate::limits::{REGIONS_KEPT_MAX, REQUEST_TIME_MAX};
+use crate::limits::{REQUEST_TIME_MAX, STORES_KEPT_MAX};
 use crate::pd::{Located, Pd, PdError, Peer, RegionSpan};
+use crate::region_map::RegionMap;
 
 /// See the module. Nothing is locked over a call.
 pub(super) struct Routes {
     pd: Arc<Pd>,
-    /// By the start of their regions. They may overlap: TiKV refuses what goes by an old one.
-    regions: Mutex<BTreeMap<Bytes, Route>>,
-    /// By their ids. One connects, and the others wait for that.
-    stores: Mutex<HashMap<u64, Arc<OnceCell<Channel>>>>,
+    /// They may be out of date: TiKV refuses what goes by an old one.
+    regions: Mutex<RegionMap<Context>>,
+    /// By their ids.
+    stores: Mutex<HashMap<u64, Connection>>,
 }
+
+/// One request makes it, and the others wait for that. They share a failure too, or each would take its time to fail in turn.
+type Connection = Arc<OnceCell<Result<Channel, String>>>;
 
 /// A region and its leader, as they were last heard of.
 #[derive(Clone)]
@@ -42,24 +44,13 @@ impl Routes {
 
     /// That of a region which holds `key`.
     pub(super) async fn of(&self, key: &[u8]) -> Result<Route, PdError> {
-        if let Some(route) = self.known(key) {
-            return Ok(route);
+        if let Some((span, context)) = self.regions.lock().holding(key).cloned() {
+            return Ok(Route { span, context });
         }
         let Located { span, id, epoch, leader } = self.pd.locate(key).await?;
-        let route = Route { span, context: Context { region_id: id, region_epoch: epoch, peer: leader } };
-        let mut regions = self.regions.lock();
-        if regions.len() >= REGIONS_KEPT_MAX {
-            regions.clear();
-            self.stores.lock().clear();
-        }
-        regions.insert(route.span.start.clone(), route.clone());
-        Ok(route)
-    }
-
-    fn known(&self, key: &[u8]) -> Option<Route> {
-        let regions = self.regions.lock();
-        let (_, route) = regions.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
-        route.span.contains(key).then(|| route.clone())
+        let context = Context { region_id: id, region_epoch: epoch, peer: leader };
+        self.regions.lock().insert(span.clone(), context.clone());
+        Ok(Route { span, context })
     }
 
     /// Sends one request, and answers what the store says against its keys: nothing if it has carried it out. After an error it may
@@ -71,8 +62,8 @@ impl Routes {
         mutations: &[&Mutation],
     ) -> Result<Vec<ProtoKeyError>, Error> {
         let id = route.context.peer.store_id;
-        let store = self.stores.lock().entry(id).or_default().clone();
-        let answered = match store.get_or_try_init(|| self.pd.connect_with_store(id)).await {
+        let store = self.connection(id);
+        let answered = match store.get_or_init(|| self.pd.connect_with_store(id)).await {
             Ok(channel) => call(channel.clone(), step.of(route.context.clone(), mutations)).await,
             Err(error) => Err(Error::StringError(format!("store {id} of TiKV: {error}"))),
         };
@@ -85,22 +76,30 @@ impl Routes {
         Err(Error::RegionError(error))
     }
 
-    /// Takes the leader that a store names, which PD hears of later; else the region is forgotten.
+    fn connection(&self, id: u64) -> Connection {
+        let mut stores = self.stores.lock();
+        if stores.len() >= STORES_KEPT_MAX && !stores.contains_key(&id) {
+            stores.clear();
+        }
+        stores.entry(id).or_default().clone()
+    }
+
+    /// Takes the leader that a store names, which PD hears of later; else the region is forgotten. Also when the store is busy: it
+    /// says that before it looks whether it leads, and PD takes the regions of a slow store away from it.
     fn correct(&self, route: &Route, error: &ProtoRegionError) {
         let mut regions = self.regions.lock();
         match error.not_leader.as_ref().and_then(|moved| moved.leader.as_ref()) {
             Some(leader) => {
-                let mut route = route.clone();
-                route.context.peer = Peer { id: leader.id, store_id: leader.store_id };
-                regions.insert(route.span.start.clone(), route)
+                let peer = Peer { id: leader.id, store_id: leader.store_id };
+                regions.insert(route.span.clone(), Context { peer, ..route.context.clone() });
             }
-            None => regions.remove(&route.span.start),
-        };
+            None => regions.retain(|context| *context != route.context),
+        }
     }
 
     /// With all regions that it led: each of them would find out by itself that it is silent.
-    fn forget_store(&self, id: u64, failed: &Arc<OnceCell<Channel>>) {
-        self.regions.lock().retain(|_, route| route.context.peer.store_id != id);
+    fn forget_store(&self, id: u64, failed: &Connection) {
+        self.regions.lock().retain(|context| context.peer.store_id != id);
         let mut stores = self.stores.lock();
         // Not a connection that was made since.
         if stores.get(&id).is_some_and(|store| Arc::ptr_eq(store, failed)) {
