@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use self::messages::{BatchRollbackRequest, CommitRequest, Mutation, PrewriteRequest, Step};
+use self::messages::{BatchRollbackRequest, CommitRequest, Mutation, PrewriteRequest, Step, mutations_of};
 use self::routes::{Route, Routes};
 use crate::error::{busy, is_entry_too_large, text};
 use crate::limits::{
@@ -44,7 +44,7 @@ pub(crate) struct Transactions {
 pub(crate) struct Transaction {
     sender: Sender,
     primary: Bytes,
-    /// In the order of their keys.
+    /// In the order of their keys, one for each.
     mutations: Vec<Mutation>,
 }
 
@@ -87,9 +87,8 @@ impl Transactions {
         batch: &Batch,
         primary: &Bytes,
     ) -> Result<Transaction, Error> {
+        let mutations = mutations_of(&batch.writes)?;
         let start = client.current_timestamp().await?;
-        let mut mutations: Vec<Mutation> = batch.writes.iter().map(Mutation::from).collect();
-        mutations.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         Ok(Transaction {
             sender: Sender { all: self.clone(), client, start },
             primary: primary.clone(),

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/pingcap/kvproto/pkg/kvrpcpb"
 	"github.com/tikv/client-go/v2/tikvrpc"
@@ -9,6 +10,13 @@ import (
 
 // KvPrewrite writes locks. A one-phase or async commit is declined, which a response with no timestamps says.
 func (s *store) KvPrewrite(ctx context.Context, r *kvrpcpb.PrewriteRequest) (*kvrpcpb.PrewriteResponse, error) {
+	seen := make(map[string]bool, len(r.Mutations))
+	for _, mutation := range r.Mutations {
+		if seen[string(mutation.Key)] {
+			return nil, fmt.Errorf("a prewrite names %q twice, which crashes TiKV 8.5.7", mutation.Key)
+		}
+		seen[string(mutation.Key)] = true
+	}
 	request := *r
 	request.TryOnePc, request.UseAsyncCommit = false, false
 	return send[kvrpcpb.PrewriteResponse](ctx, s, tikvrpc.CmdPrewrite, &request, r.Context)
