@@ -78,12 +78,19 @@ func (f *fleet) Endpoints() []string {
 	return endpoints
 }
 
+// pdElectionTime is twice the longest that a fleet was seen to wait for a new leader of PD.
+const pdElectionTime = 32 * time.Second
+
 // Collect reads the log while the servers go on.
 func (f *fleet) Collect() error {
 	var err error
 	for range readAttempts {
 		if f.printed, err = printLog(f.orlop, f.tikv.Flags()...); err == nil {
 			return f.log.Add(f.printed)
+		}
+		if strings.Contains(err.Error(), "no PD is ready") {
+			// It says so at once, and an election of PD would outlast all attempts.
+			time.Sleep(pdElectionTime / readAttempts)
 		}
 	}
 	return err
