@@ -87,7 +87,7 @@ impl Transactions {
         batch: &Batch,
         primary: &Bytes,
     ) -> Result<Transaction, Error> {
-        let mutations = mutations_of(&batch.writes)?;
+        let mutations = mutations_of(&batch.writes).map_err(Error::StringError)?;
         let start = client.current_timestamp().await?;
         Ok(Transaction {
             sender: Sender { all: self.clone(), client, start },

@@ -209,6 +209,16 @@ async fn a_busy_server_gets_no_further_transaction_before_the_time_that_it_asks_
     assert!(took >= ASKED, "{took:?}");
 }
 
+/// Such a batch is its maker's mistake. That must not end the stores of a cluster which others share.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_names_a_key_twice_does_tikv_no_harm() {
+    let cluster = Cluster::start();
+    let (slot, record) = (cluster.key("slot"), cluster.key("record"));
+    let engine = cluster.connect().await;
+    assert_eq!(engine.commit(batch_of(&slot, &[(&record, "1"), (&record, "2")])).await, Ok(()));
+    assert_eq!(values(&engine, &[&record]).await, [Some("2".into())]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_is_plainly_two_phase() {
     let cluster = Cluster::with_faults();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::Write;
 use prost::Message;
-use tikv_client::{Error, ProtoKeyError, ProtoRegionError};
+use tikv_client::{ProtoKeyError, ProtoRegionError};
 
 use crate::pd::{Peer, RegionEpoch};
 
@@ -51,12 +51,12 @@ impl Mutation {
 
 /// In the order of their keys, and one for each whatever the caller does: **TiKV crashes on a prewrite that names a key twice** (8.5.7,
 /// `resolved_ts/src/cmd.rs`). The last write stands; where one of them is an insert, which has a condition, it is an error.
-pub(super) fn mutations_of(writes: &[Write]) -> Result<Vec<Mutation>, Error> {
+pub(super) fn mutations_of(writes: &[Write]) -> Result<Vec<Mutation>, String> {
     let mut mutations: Vec<Mutation> = writes.iter().rev().map(Mutation::from).collect();
     mutations.sort_by(|one, other| one.key.cmp(&other.key));
     let mut same_keys = mutations.chunk_by(|one, other| one.key == other.key).filter(|same| same.len() > 1);
     if let Some(insert) = same_keys.find_map(|same| same.iter().find(|mutation| mutation.op == INSERT)) {
-        return Err(Error::StringError(format!("a batch inserts {:?} and writes it once more", insert.key)));
+        return Err(format!("a batch inserts {:?} and writes it once more", insert.key));
     }
     mutations.dedup_by(|earlier, last| earlier.key == last.key);
     Ok(mutations)
@@ -158,6 +158,6 @@ mod tests {
         let writes = [put("b", "1"), put("a", "1"), Write::Delete("b".into()), put("a", "2")];
         assert_eq!(mutations_of(&writes).unwrap(), [&writes[3], &writes[2]].map(Mutation::from));
         let error = mutations_of(&[Write::Insert("a".into(), "1".into()), put("a", "2")]).unwrap_err();
-        assert!(error.to_string().contains("once more"), "{error}");
+        assert!(error.contains("once more"), "{error}");
     }
 }

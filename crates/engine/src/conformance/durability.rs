@@ -32,7 +32,8 @@ async fn fill(engine: &dyn Engine, generation: usize, at_once: usize) -> Result<
             batch.insert(numbered(&slots, number), "1");
             batch.put("counter", numbered("", number));
             batch.put(numbered("k", number), vec![generation as u8; number * 100]);
-            batch.delete(numbered("k", number * 2 + generation));
+            // Never the key that is put: a batch names each key once.
+            batch.delete(numbered("k", number * 2 + generation + 1));
         })
         .await?;
     }
