@@ -3,6 +3,8 @@ package robustness
 import (
 	"errors"
 	"os"
+	"runtime/pprof"
+	"strings"
 	"testing"
 
 	"go.etcd.io/etcd/tests/v3/robustness/traffic"
@@ -55,6 +57,13 @@ func isFound(t *testing.T, bug string, told []string, of func(*testing.T) scenar
 	for _, part := range told {
 		requireTold(t, err, part)
 	}
+	harness.Eventually(t, "nobody watches the servers that have ended", func() bool {
+		var stacks strings.Builder
+		if err := pprof.Lookup("goroutine").WriteTo(&stacks, 1); err != nil {
+			t.Fatal(err)
+		}
+		return !strings.Contains(stacks.String(), "client.CollectClusterWatchEvents")
+	})
 	if found := new(finding); errors.As(err, &found) {
 		if err := os.RemoveAll(found.dir); err != nil {
 			t.Error(err)

@@ -163,6 +163,8 @@ func (r *run) record(lg *zap.Logger) ([]report.ClientReport, error) {
 		return nil, err
 	}
 	newest := make(chan int64, 1)
+	// Nothing else ends etcd's collector: once its context is over it starts watch after watch, and keeps each in memory.
+	defer close(newest)
 	watched := make(chan error, 1)
 	go func() {
 		watched <- client.CollectClusterWatchEvents(r.ctx, client.CollectClusterWatchEventsParam{
