@@ -25,37 +25,53 @@ func (s *store) KvBatchGet(ctx context.Context, r *kvrpcpb.BatchGetRequest) (*kv
 
 // KvScan leaves out the values of a scan for keys, and reads backward by reading forward: the store knows neither, and
 // its own backward scan loses empty values.
-func (s *store) KvScan(ctx context.Context, r *kvrpcpb.ScanRequest) (*kvrpcpb.ScanResponse, error) {
-	request := *r
-	if r.Reverse && len(r.StartKey) == 0 {
-		// In TiKV, too, there is nothing below the lowest key.
-		return &kvrpcpb.ScanResponse{}, nil
+func (s *store) KvScan(ctx context.Context, r *kvrpcpb.ScanRequest) (response *kvrpcpb.ScanResponse, err error) {
+	scan := func(r *kvrpcpb.ScanRequest) (*kvrpcpb.ScanResponse, error) {
+		return send[kvrpcpb.ScanResponse](ctx, s, tikvrpc.CmdScan, r, r.Context)
 	}
 	if r.Reverse {
-		// Backward, start_key is the upper end, which is not read.
-		request.StartKey, request.EndKey = s.lowestNeeded(ctx, r), r.StartKey
-		request.Limit, request.Reverse = math.MaxInt32, false
+		response, err = scanBackward(r, scan)
+	} else {
+		response, err = scan(r)
 	}
-	response, err := send[kvrpcpb.ScanResponse](ctx, s, tikvrpc.CmdScan, &request, r.Context)
-	if err != nil {
-		return nil, err
-	}
-	if r.Reverse {
-		slices.Reverse(response.Pairs)
-		response.Pairs = response.Pairs[:min(len(response.Pairs), int(r.Limit))]
-	}
-	if r.KeyOnly {
+	if err == nil && r.KeyOnly {
 		for _, pair := range response.Pairs {
 			pair.Value = nil
 		}
 	}
+	return response, err
+}
+
+// scanner is one scan of the store.
+type scanner func(*kvrpcpb.ScanRequest) (*kvrpcpb.ScanResponse, error)
+
+// scanBackward answers a request whose start_key is the upper end, which is not read.
+func scanBackward(r *kvrpcpb.ScanRequest, scan scanner) (*kvrpcpb.ScanResponse, error) {
+	if len(r.StartKey) == 0 {
+		// In TiKV, too, there is nothing below the lowest key.
+		return &kvrpcpb.ScanResponse{}, nil
+	}
+	forward := *r
+	forward.StartKey, forward.EndKey = lowestNeeded(r, scan), r.StartKey
+	forward.Limit, forward.Reverse = math.MaxInt32, false
+	response, err := scan(&forward)
+	if err == nil && len(response.Pairs) < int(r.Limit) && !bytes.Equal(forward.StartKey, r.EndKey) {
+		// A lock was counted that has become nothing since: that of a deletion, or one that was rolled back.
+		forward.StartKey = r.EndKey
+		response, err = scan(&forward)
+	}
+	if err != nil {
+		return nil, err
+	}
+	slices.Reverse(response.Pairs)
+	response.Pairs = response.Pairs[:min(len(response.Pairs), int(r.Limit))]
 	return response, nil
 }
 
-// lowestNeeded is a key from which on a backward scan finds all that it may return: the end of a log is not found by reading
-// all of it.
-func (s *store) lowestNeeded(ctx context.Context, r *kvrpcpb.ScanRequest) []byte {
-	found, err := send[kvrpcpb.ScanResponse](ctx, s, tikvrpc.CmdScan, r, r.Context)
+// lowestNeeded is a key from which on a backward scan finds all that it may return now: the end of a log is not found by
+// reading all of it.
+func lowestNeeded(r *kvrpcpb.ScanRequest, scan scanner) []byte {
+	found, err := scan(r)
 	if err != nil || r.Limit == 0 || len(found.Pairs) < int(r.Limit) {
 		return r.EndKey
 	}
