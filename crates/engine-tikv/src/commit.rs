@@ -12,7 +12,7 @@ use crate::limits::{COMMIT_TIME_MAX, SETTLE_TIME_MAX};
 use crate::locks::Primary;
 use crate::retry::Tries;
 use crate::shared::Shared;
-use crate::transaction::Transaction;
+use crate::transaction::{Mutations, Transaction};
 
 /// What became of one transaction.
 #[derive(Debug)]
@@ -41,12 +41,13 @@ impl Shared {
     /// Applies `batch` with one transaction. One that was certainly not applied is followed by another, until the time
     /// is up.
     pub(crate) async fn commit_batch(&self, batch: &Batch) -> Result<(), CommitError> {
+        let mutations = Mutations::of(batch).map_err(CommitError::Unavailable)?;
         let mut tries = self.tries(COMMIT_TIME_MAX);
         loop {
             if let Some(reason) = self.closed() {
                 return Err(CommitError::Closed(reason));
             }
-            let reason = match self.commit_once(batch, &mut tries).await {
+            let reason = match self.commit_once(batch, mutations.clone(), &mut tries).await {
                 Outcome::Committed => return Ok(()),
                 Outcome::Taken(key) => return Err(CommitError::Conflict { key }),
                 Outcome::Unknown(reason) => {
@@ -72,11 +73,11 @@ impl Shared {
         }
     }
 
-    async fn commit_once(&self, batch: &Batch, tries: &mut Tries<'_>) -> Outcome {
+    async fn commit_once(&self, batch: &Batch, mutations: Mutations, tries: &mut Tries<'_>) -> Outcome {
         let Some(primary) = primary(batch) else { return Outcome::Committed };
         let begun = self.config.clock.now();
-        let txn = match tries.run_once(self.transactions.begin(self.client.now(), batch, primary.key())).await
-        {
+        let beginning = self.transactions.begin(self.client.now(), mutations, primary.key());
+        let txn = match tries.run_once(beginning).await {
             Ok(Ok(txn)) => txn,
             Ok(Err(error)) => return Outcome::NotApplied(Cause::Other(text(&error))),
             Err(_) => {

@@ -40,12 +40,23 @@ pub(crate) struct Transactions {
     behind: Arc<Semaphore>,
 }
 
+/// The writes of a batch as TiKV takes them. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Mutations(Arc<[Mutation]>);
+
+impl Mutations {
+    /// An error where the batch inserts a key and writes it once more: no try of that can succeed.
+    pub(crate) fn of(batch: &Batch) -> Result<Mutations, String> {
+        mutations_of(&batch.writes).map(|mutations| Mutations(mutations.into()))
+    }
+}
+
 /// One try of a batch. Dropping it, or one of its calls, takes nothing back.
 pub(crate) struct Transaction {
     sender: Sender,
     primary: Bytes,
     /// In the order of their keys, one for each.
-    mutations: Vec<Mutation>,
+    mutations: Arc<[Mutation]>,
 }
 
 /// Sends the steps of one transaction.
@@ -80,19 +91,18 @@ impl Transactions {
         }
     }
 
-    /// One at the present with the writes of `batch`, of whose keys `primary` is one. No store is asked yet.
+    /// One at the present with these writes, of whose keys `primary` is one. No store is asked yet.
     pub(crate) async fn begin(
         &self,
         client: TransactionClient,
-        batch: &Batch,
+        mutations: Mutations,
         primary: &Bytes,
     ) -> Result<Transaction, Error> {
-        let mutations = mutations_of(&batch.writes).map_err(Error::StringError)?;
         let start = client.current_timestamp().await?;
         Ok(Transaction {
             sender: Sender { all: self.clone(), client, start },
             primary: primary.clone(),
-            mutations,
+            mutations: mutations.0,
         })
     }
 }

@@ -220,6 +220,16 @@ async fn a_batch_that_names_a_key_twice_does_tikv_no_harm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_inserts_a_key_and_writes_it_again_is_refused_at_once() {
+    let cluster = Cluster::start();
+    let (slot, engine) = (cluster.key("slot"), cluster.connect().await);
+    let answer = engine.commit(batch_of(&slot, &[(&slot, "2")])).now_or_never();
+    let is_refused = matches!(&answer, Some(Err(CommitError::Unavailable(why))) if why.contains("once more"));
+    assert!(is_refused, "{answer:?}");
+    assert_eq!(values(&engine, &[&slot]).await, [None]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_commit_is_plainly_two_phase() {
     let cluster = Cluster::with_faults();
     let engine = cluster.connect().await;
