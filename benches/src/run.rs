@@ -99,13 +99,11 @@ async fn measure(options: Options) -> Result<(), Error> {
         Results::new(format!("{scale}{}", if options.tls { ", by TLS" } else { "" }), load, processors);
     let chosen = scenarios.iter().filter(|scenario| scenario.rows.iter().any(|row| rows.want(row)));
     let mut files = Vec::new();
-    for scenario in chosen {
-        for round in 0..scenario.rounds(&scale) {
-            for system in systems(&options, scenario, round) {
-                progress(&format!("{} on {}, round {}", scenario.name, system.name(), round + 1));
-                let played = play(&options, (&scale, &rows), scenario, &system, round).await;
-                note(played, (scenario, &rows), &system, &mut results)?;
-            }
+    for (scenario, round) in scenario::turns(chosen.collect(), &scale) {
+        for system in systems(&options, scenario, round) {
+            progress(&format!("{} on {}, round {}", scenario.name, system.name(), round + 1));
+            let played = play(&options, (&scale, &rows), scenario, &system, round).await;
+            note(played, (scenario, &rows), &system, &mut results)?;
         }
         // What is there is kept, whatever becomes of the rest.
         results.load_average.1 = cost::machine().0;

@@ -50,6 +50,14 @@ enum Play {
     Size { keys: u64 },
 }
 
+/// Scenarios whose rows a goal compares with one another.
+#[derive(Clone, Copy, PartialEq)]
+enum Series {
+    /// Requests, and the fsyncs and transactions that they are made of.
+    Below,
+    Sizes,
+}
+
 /// How large and how long everything is.
 #[derive(Clone, Debug)]
 pub(crate) struct Scale {
@@ -185,7 +193,7 @@ const VALUES: [(&str, usize); 3] = [("512b", 512), ("2k", 2048), ("10k", 10 << 1
 /// How many clients work at a time.
 const CLIENTS: [usize; 4] = [1, 16, 300, 1000];
 
-/// Every scenario, in the order in which they are played.
+/// Every scenario.
 pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     let mut all = Vec::new();
     for (name, value_bytes) in VALUES {
@@ -248,6 +256,23 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     all
 }
 
+/// Each round of each scenario, in the order in which they are played. Those of a series take turns, where the first of them
+/// stands: a machine changes its pace within an hour by more than the rows differ that are compared.
+pub(crate) fn turns<'s>(mut scenarios: Vec<&'s Scenario>, scale: &Scale) -> Vec<(&'s Scenario, usize)> {
+    let mut turns = Vec::new();
+    while !scenarios.is_empty() {
+        let first = scenarios.remove(0);
+        let mut series = vec![first];
+        series.extend(
+            scenarios.extract_if(.., |other| first.series().is_some() && other.series() == first.series()),
+        );
+        for round in 0..first.rounds(scale) {
+            turns.extend(series.iter().map(|scenario| (*scenario, round)));
+        }
+    }
+    turns
+}
+
 /// The scenarios and their rows, for people.
 pub(crate) fn listed(scenarios: &[Scenario]) -> String {
     let lines = scenarios.iter().flat_map(|scenario| {
@@ -279,8 +304,16 @@ impl Scenario {
         }
     }
 
-    /// How often it is played.
-    pub(crate) fn rounds(&self, scale: &Scale) -> usize {
+    fn series(&self) -> Option<Series> {
+        match (self.play, self.value_bytes) {
+            (Play::Objects { clients: 1 | objects::MANY }, 512) | (Play::Raw, _) => Some(Series::Below),
+            (Play::Size { .. }, _) => Some(Series::Sizes),
+            _ => None,
+        }
+    }
+
+    /// How often it is played: the same for all of a series.
+    fn rounds(&self, scale: &Scale) -> usize {
         match self.play {
             Play::Expiry { .. } | Play::Compaction | Play::Start => scale.long_rounds,
             _ => scale.rounds,
@@ -332,6 +365,20 @@ mod tests {
         assert!(named(&["create", "probe"]).must_exist(&scenarios).is_ok());
         let unknown = named(&["creation"]).must_exist(&scenarios).unwrap_err().to_string();
         assert!(unknown.contains("creation") && unknown.contains("--list"), "{unknown}");
+    }
+
+    #[test]
+    fn scenarios_whose_rows_are_compared_take_turns() {
+        let scale = Scale { rounds: 2, ..Scale::full() };
+        let scenarios = all(&scale);
+        let names = ["512b-1c", "512b-16c", "512b-300c", "start", "raw", "size 10k", "size 1m"];
+        let chosen = scenarios.iter().filter(|scenario| names.contains(&scenario.name.as_str())).collect();
+        let turns = turns(chosen, &scale).into_iter().map(|(it, round)| format!("{} {round}", it.name));
+        assert_eq!(
+            turns.collect::<Vec<_>>().join(", "),
+            "512b-1c 0, 512b-300c 0, raw 0, 512b-1c 1, 512b-300c 1, raw 1, 512b-16c 0, 512b-16c 1, start 0, \
+             size 10k 0, size 1m 0, size 10k 1, size 1m 1"
+        );
     }
 
     #[test]
