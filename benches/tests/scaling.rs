@@ -162,8 +162,8 @@ machine has 2 cores; built by `cargo xtask dist`, medians of three rounds with 2
 | a server that does not lead | a read of the newest | {read:.0} |
 | the leader | being asked for that | {ask:.0} |
 
-With one client, and so batches of one write, everything costs some ten times as much. **The machine's pace changes**: the run before this one
-had about two thirds of these costs, and half for a read and an event. A read has become cheaper again since ([performance](performance.md)).
+With one client, and so batches of one write, everything costs some ten times as much. **The machine's pace changes**: runs have differed
+by half of these costs.
 
 ## Several servers on one machine
 
