@@ -34,7 +34,7 @@ pub struct Reclaimed {
     pub trimmed_through: Slot,
 }
 
-/// Who took the system partition over last, and where it is reached. Written together with the takeover.
+/// Who took the system partition over last, and where it is reached. Written with its first heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     /// The epoch of the takeover: the term.

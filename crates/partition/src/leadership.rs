@@ -19,7 +19,7 @@ use crate::events::newest_slot_from;
 pub use outages::Outages;
 
 /// How many heartbeats a lease has room for: one may be late or lost.
-pub(crate) const BEATS_PER_LEASE: u32 = 4;
+const BEATS_PER_LEASE: u32 = 4;
 /// How often a candidate looks at the log during the silence that it waits for.
 const LOOKS_PER_LEASE: u32 = 20;
 

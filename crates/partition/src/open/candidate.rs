@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{PlantedBug, TaskKind, is_planted};
-use engine::Write;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use layout::log::{Epoch, PartitionId, Slot};
@@ -212,7 +211,8 @@ impl Candidate {
         let system = opening.lead(&self.replica, not_before).await?;
         let mut log = opening.pen(PartitionId::SYSTEM, &system);
         // Loading may take longer than a lease: others must see meanwhile that somebody is there.
-        let (promoted, beats) = opening.beat_during(self.promote(&system), &mut log).await?;
+        let (promoted, beats) =
+            opening.beat_during(self.promote(&system), &mut log, system.record.epoch).await?;
         Ok(((system, log), promoted, beats))
     }
 
@@ -313,10 +313,8 @@ impl Candidate {
         let spawn = &opening.world.supervisor;
         let leadership = opening.leadership.clone();
         let clock = opening.world.clock.clone();
-        let leads = opening.leader_writes(term).into();
-        let heartbeat = leadership
-            .lease()
-            .map(|lease| Heartbeat::new(lease, clock, spawn.shutdown().clone(), self.room, leads));
+        let heartbeat =
+            leadership.lease().map(|lease| Heartbeat::new(lease, clock, spawn.shutdown().clone(), self.room));
         let system_sequencer = SystemSequencer {
             state: system.clone(),
             space: opening.settings.space.clone(),
@@ -390,10 +388,5 @@ impl Opening {
         let lease = self.leadership.lease().map_or(Duration::ZERO, |lease| lease.length);
         let times = LeaderTimes { lease, started_at: self.started_at };
         Leader { epoch: term, incarnation: self.owner, name, peer_url, times }
-    }
-
-    /// What names this process as the leader, so that the others find it.
-    pub(super) fn leader_writes(&self, term: layout::log::Epoch) -> [Write; 2] {
-        self.settings.space.leader_records(&self.as_leader(term)).map(|(key, value)| Write::Put(key, value))
     }
 }

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use base::{PlantedBug, is_planted};
-use engine::{Batch, BatchClass, CommitError, ReadError};
+use engine::{Batch, BatchClass, CommitError, ReadError, Write};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use model::Revision;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tracing::{debug, info, warn};
 
 use super::{OpenFailure, Opening};
@@ -92,10 +92,7 @@ impl Opening {
                 }
             };
             let epoch = Epoch(before.epoch.0 + 1);
-            let begun = self.leadership.begin_record().await.map_err(ReadFailure::from)?;
-            let taken = self.try_take_over(PartitionId::SYSTEM, (last, before), epoch).await?;
-            if let Some(taken) = taken {
-                self.leadership.extend(begun).await;
+            if let Some(taken) = self.try_take_over(PartitionId::SYSTEM, (last, before), epoch).await? {
                 return Ok(taken);
             }
         }
@@ -215,8 +212,7 @@ impl Opening {
         let snapshot = self.snapshot().await?;
         if let Some(record) = snapshot.get(&self.settings.space.leader_key()).await? {
             let mut leader = self.settings.space.decode_leader(&record)?;
-            // One that slept over its takeover has named itself, until the leader writes that record again. Its term would be believed
-            // until there is a later one.
+            // Until its first heartbeat they name the one before. It answers nothing so long, so its lease need not be known.
             if (leader.epoch, leader.incarnation) != (newest.epoch, newest.owner) {
                 return Ok(());
             }
@@ -240,14 +236,16 @@ impl Opening {
         Ok(())
     }
 
-    /// Carries `work` out, and writes heartbeats meanwhile, where there is a lease to be kept. Answers the slots that
+    /// Carries `work` out, and writes the heartbeats of `term` meanwhile, where there is a lease to be kept. Answers the slots that
     /// they took.
     pub(super) async fn beat_during<T>(
         &self,
         work: impl Future<Output = Result<T, OpenFailure>>,
         log: &mut LogWriter,
+        term: Epoch,
     ) -> Result<(T, Vec<Slot>), OpenFailure> {
         let Some(lease) = self.leadership.lease() else { return Ok((work.await?, Vec::new())) };
+        let first = self.first_beat(log, term).await?;
         let (done, mut is_done) = oneshot::channel();
         let work = async {
             let outcome = work.await;
@@ -257,34 +255,62 @@ impl Opening {
         };
         let clock = &self.world.clock;
         let beats = async {
-            let mut slots = Vec::new();
+            let mut slots = vec![first];
             loop {
                 // What is begun is finished, so that every outcome is known.
                 tokio::select! {
                     biased;
-                    _ = &mut is_done => return Ok(slots),
+                    _ = &mut is_done => return Ok::<_, OpenFailure>(slots),
                     () = clock.sleep_until(clock.now() + lease.beat()) => {}
                 }
                 let begun = self.leadership.begin_record().await.unwrap_or(None);
-                let body = Body::System(Vec::new());
-                match log.append(Revision::FIRST, body, BatchClass::Reclaim, Vec::new).await {
-                    Ok(slot) => {
-                        self.leadership.extend(begun).await;
-                        slots.push(slot);
-                    }
-                    Err(AppendError::Refused(_) | AppendError::NoSpace(_)) => {}
-                    Err(
-                        AppendError::Deposed(reason)
-                        | AppendError::Closed(reason)
-                        | AppendError::Unknown(reason),
-                    ) => {
-                        return Err(OpenFailure::Write(reason));
-                    }
-                }
+                slots.extend(self.beat(log, begun, &[]).await?.ok());
             }
         };
         let (outcome, slots) = tokio::join!(work, beats);
         Ok((outcome?, slots?))
+    }
+
+    /// Names this process as the leader, with the length of its lease, which begins here.
+    ///
+    /// Not with the takeover: that of a sleeper may land in a slot that was trimmed (R4), and would put its name over the leader's.
+    /// The slot behind a takeover that was seen to be the newest is a fence for ever (R7).
+    async fn first_beat(&self, log: &mut LogWriter, term: Epoch) -> Result<Slot, OpenFailure> {
+        let records = self.settings.space.leader_records(&self.as_leader(term));
+        let writes = records.map(|(key, value)| Write::Put(key, value));
+        let log = Mutex::new(log);
+        let offer = || async {
+            let begun = self.leadership.begin_record().await.map_err(ReadFailure::from)?;
+            match self.beat(*log.lock().await, begun, &writes).await {
+                Ok(answer) => answer.map(Ok).map_err(OpenFailure::Write),
+                // No patience helps: the log is not this process's any more.
+                Err(lost) => Ok(Err(lost)),
+            }
+        };
+        self.patiently(offer).await?
+    }
+
+    /// Writes a heartbeat that was `begun` at that time, together with `writes`. The inner error says why the engine has refused it:
+    /// the log is still this process's then.
+    async fn beat(
+        &self,
+        log: &mut LogWriter,
+        begun: Option<Duration>,
+        writes: &[Write],
+    ) -> Result<Result<Slot, String>, OpenFailure> {
+        match log
+            .append(Revision::FIRST, Body::System(Vec::new()), BatchClass::Reclaim, || writes.to_vec())
+            .await
+        {
+            Ok(slot) => {
+                self.leadership.extend(begun).await;
+                Ok(Ok(slot))
+            }
+            Err(AppendError::Refused(reason) | AppendError::NoSpace(reason)) => Ok(Err(reason)),
+            Err(
+                AppendError::Deposed(reason) | AppendError::Closed(reason) | AppendError::Unknown(reason),
+            ) => Err(OpenFailure::Write(reason)),
+        }
     }
 
     /// Does a part of a takeover until the engine does not refuse it: a leader takes many partitions over, and would begin
@@ -379,9 +405,6 @@ impl Opening {
         let key = self.settings.space.log_key(partition, slot);
         let mut batch = Batch { class: BatchClass::Reclaim, ..Batch::new() };
         batch.insert(key.clone(), self.settings.space.encode_log(&key, &record));
-        if partition == PartitionId::SYSTEM && self.leadership.lease().is_some() {
-            batch.writes.extend(self.leader_writes(epoch));
-        }
         match self.world.engine.commit(batch).await {
             Ok(()) | Err(CommitError::Conflict { .. } | CommitError::Undetermined(_)) => {}
             Err(error) => return Err(OpenFailure::Write(error.to_string())),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::{ManualClock, SeededRandom, Shutdown};
 use bytes::Bytes;
-use engine::fault::{Delay, FaultEngine, ReadFault};
+use engine::fault::{CommitFault, Delay, FaultEngine, ReadFault};
 use engine::{MemoryEngine, ReadError, Scan, ScanPage, Usage};
 use model::{Key, KeyMeta, KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue, Txn};
 use tokio::sync::Barrier;
@@ -305,6 +305,61 @@ async fn nobody_takes_over_while_the_longer_lease_of_the_leader_runs() {
     leader.keys.confirm().await.unwrap();
     engine.within(LEASE.length, &mut next).await.unwrap().unwrap();
     assert_eq!(leader.keys.confirm().await, Err(NotConfirmed::Lapsed));
+}
+
+#[tokio::test]
+async fn who_slept_over_its_takeover_does_not_hide_the_longer_lease_of_the_leader() {
+    let (engine, length) = (Arc::new(Troubled::default()), 3 * LEASE.length);
+    let leader = leader_on(engine.clone(), Some(LeaderLease { length })).await;
+    let wrapper = Arc::new(FaultEngine::new(engine.clone()));
+    let (takeover, world) =
+        (wrapper.hold_next_commit(), World { engine: wrapper.clone(), ..engine.world(2) });
+    let mut sleeper = pin!(Store::open(world, leased()));
+    assert!(engine.within(2 * length, &mut sleeper).await.is_none());
+    takeover.reached().await;
+    // So many slots that the one is trimmed which the sleeper is about to take.
+    for id in 1..1500 {
+        leader.system.grant(LeaseId(id), LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    }
+    let before = engine.usage();
+    takeover.release();
+    assert!(engine.within(LEASE.look(), &mut sleeper).await.is_none());
+    assert_ne!(engine.usage(), before, "its takeover was committed");
+    let newcomer = engine.within(2 * LEASE.length, Store::open(engine.world(3), leased())).await;
+    leader.keys.confirm().await.unwrap();
+    assert!(newcomer.is_none(), "two lead at once");
+}
+
+#[tokio::test]
+async fn a_first_heartbeat_that_is_lost_is_written_again_in_the_same_term() {
+    let (engine, wrapper, [dead, store], candidate) = behind_a_dead_leader().await;
+    wrapper.script_commits([CommitFault::Pass, CommitFault::UndeterminedNotApplied]);
+    assert_eq!(engine.within(2 * LEASE.length, candidate.lead()).await, Some(Ok(())));
+    store.keys.confirm().await.unwrap();
+    let (newcomer, looks) = Store::join(engine.world(3), leased(), Presence::default()).await.unwrap();
+    assert_eq!(engine.within(LEASE.look(), looks.lead()).await, None);
+    assert_eq!(newcomer.term(), dead.term() + 1);
+}
+
+#[tokio::test]
+async fn a_heartbeat_that_is_answered_after_another_one_has_taken_over_gives_no_lease() {
+    let engine = Arc::new(Troubled::default());
+    let wrapper = Arc::new(FaultEngine::new(engine.clone()));
+    let leader = leader_on(wrapper.clone(), Some(LEASE)).await;
+    let answer = wrapper.hold_next_answer();
+    let overtaken = async {
+        answer.reached().await;
+        engine.within(2 * LEASE.length, Store::open(engine.world(2), leased())).await.unwrap().unwrap();
+        answer.release();
+    };
+    tokio::join!(leader.system.raise(layout::system::Alarm::NoSpace), overtaken).0.unwrap();
+    assert_eq!(leader.keys.confirm().await, Err(NotConfirmed::Lapsed));
+}
+
+#[test]
+fn with_a_lease_from_the_answer_on_two_lead_at_once() {
+    let test = "open::tests::a_heartbeat_that_is_answered_after_another_one_has_taken_over_gives_no_lease";
+    assert!(base::is_found_by(base::PlantedBug::LeaseFromTheEnd, test).unwrap());
 }
 
 #[tokio::test]

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Shutdown};
-use engine::Write;
 use tokio::sync::Semaphore;
 
-use crate::leadership::{BEATS_PER_LEASE, LeaderLease};
+use crate::leadership::LeaderLease;
 use crate::user_keys::is_anybody_in;
 
 /// See the module.
@@ -18,8 +17,6 @@ pub(crate) struct Heartbeat {
     stopping: Shutdown,
     /// Transactions that are under way take some of it.
     room: Arc<Semaphore>,
-    /// The records of who leads, and when they have to be written again.
-    leads: (Vec<Write>, Duration),
 }
 
 impl Heartbeat {
@@ -28,22 +25,9 @@ impl Heartbeat {
         clock: Arc<dyn Clock>,
         stopping: Shutdown,
         room: Arc<Semaphore>,
-        leads: Vec<Write>,
     ) -> Heartbeat {
-        let (interval, now) = (lease.beat(), clock.now());
-        Heartbeat { next: now + interval, clock, interval, stopping, room, leads: (leads, now) }
-    }
-
-    /// The records of who leads, once in a lease: one that tried to lead and slept over it may have written its own name there, where
-    /// those who start look for the leader. The slot that goes with it keeps who is deposed from doing the same.
-    pub(super) fn names_leader(&mut self) -> Option<Vec<Write>> {
-        let (records, due) = &mut self.leads;
-        let now = self.clock.now();
-        if now < *due {
-            return None;
-        }
-        *due = now + self.interval * BEATS_PER_LEASE;
-        Some(records.clone())
+        let interval = lease.beat();
+        Heartbeat { next: clock.now() + interval, clock, interval, stopping, room }
     }
 
     /// A record is being written, which shows it as well.
@@ -66,7 +50,6 @@ impl Heartbeat {
 #[cfg(test)]
 mod tests {
     use base::ManualClock;
-    use bytes::Bytes;
     use futures_util::FutureExt;
 
     use super::*;
@@ -74,24 +57,10 @@ mod tests {
 
     const LEASE: LeaderLease = LeaderLease { length: Duration::from_secs(4) };
 
-    fn heartbeat(clock: &Arc<ManualClock>, stopping: Shutdown, room: Arc<Semaphore>) -> Heartbeat {
-        Heartbeat::new(LEASE, clock.clone(), stopping, room, vec![Write::Delete(Bytes::new())])
-    }
-
-    #[test]
-    fn who_leads_is_written_again_once_in_a_lease() {
-        let clock = Arc::new(ManualClock::default());
-        let mut heartbeat = heartbeat(&clock, Shutdown::new(), room());
-        let told = |heartbeat: &mut Heartbeat| heartbeat.names_leader().is_some();
-        assert!(told(&mut heartbeat) && !told(&mut heartbeat));
-        clock.advance(LEASE.length);
-        assert!(told(&mut heartbeat) && !told(&mut heartbeat));
-    }
-
     #[test]
     fn a_record_is_due_when_none_was_written_for_a_while() {
         let clock = Arc::new(ManualClock::default());
-        let mut heartbeat = heartbeat(&clock, Shutdown::new(), room());
+        let mut heartbeat = Heartbeat::new(LEASE, clock.clone(), Shutdown::new(), room());
         let is_due = |heartbeat: &Heartbeat| heartbeat.due().now_or_never().is_some();
         assert!(!is_due(&heartbeat));
         clock.advance(LEASE.beat());
@@ -103,7 +72,7 @@ mod tests {
     #[test]
     fn who_stops_keeps_the_lead_for_transactions_alone() {
         let (clock, stopping, room) = (Arc::new(ManualClock::default()), Shutdown::new(), room());
-        let heartbeat = heartbeat(&clock, stopping.clone(), room.clone());
+        let heartbeat = Heartbeat::new(LEASE, clock.clone(), stopping.clone(), room.clone());
         clock.advance(LEASE.length);
         stopping.begin();
         let txn = room.try_acquire().unwrap();

@@ -202,16 +202,15 @@ impl SystemSequencer {
             let confirmed = self.leadership.confirm().await;
             return confirmed.map_err(|error| AppendError::Refused(error.to_string()));
         }
-        let leader = self.heartbeat.as_mut().and_then(|heartbeat| {
+        if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.shown();
-            heartbeat.names_leader()
-        });
+        }
         // Without the time the record is as good; the lease just does not get longer.
         let begun = self.leadership.begin_record().await.unwrap_or(None);
         let class = if round.grants() { BatchClass::Normal } else { BatchClass::Reclaim };
         let body = Body::System(round.changes.clone());
         let space = &self.space;
-        let writes = || writes_of(round, space).into_iter().chain(leader.iter().flatten().cloned()).collect();
+        let writes = || writes_of(round, space);
         let since = self.log.now();
         let appended = self.log.append(Revision::FIRST, body, class, writes).await;
         // Also of one that was refused: an owner that is refused as slowly is not to blame.

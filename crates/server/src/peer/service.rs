@@ -39,7 +39,7 @@ use crate::clients::Turns;
 
 /// How long a member that is sent here waits for this one to follow somebody itself.
 const PASSING_ON_TIME_MAX: Duration = Duration::from_secs(1);
-/// How long a member waits for this one to lead. It has found its name in the log, which is written when a takeover begins: sent away,
+/// How long a member waits for this one to lead. It has found its name in the engine, which is written when a takeover begins: sent away,
 /// it would come back some time after its end.
 const ABOUT_TO_LEAD_TIME_MAX: Duration = Duration::from_millis(200);
 
