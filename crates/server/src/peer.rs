@@ -322,11 +322,12 @@ impl Heard {
 pub(crate) type Link = fleet::Link<Body, Outgoing>;
 pub(crate) type Connection = fleet::Connection<Body, Outgoing>;
 
-/// What is kept with a connection, for the calls that are forwarded over it.
+/// What is kept with a connection, for the calls and questions that go over it.
 #[derive(Default)]
 pub(crate) struct Outgoing {
     packing: Packing,
     share: forward::Share,
+    questions: ask::Streams,
 }
 
 /// Runs what cannot fail.

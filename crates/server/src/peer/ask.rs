@@ -1,5 +1,7 @@
 //! How one who does not lead learns what is the newest.
 
+mod streams;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +13,9 @@ use proto::peer::{ConfirmRequest, ConfirmResponse};
 use tracing::debug;
 
 use super::convert::revision_from_wire;
-use super::{Connection, Heard, Route, Standing, remote};
+use super::{Connection, Heard, Route, Standing};
 use crate::metrics::FleetMetrics;
+pub(super) use streams::Streams;
 
 /// What the leader said, for all who asked.
 pub(crate) type Answer = Result<Confirmed, NotConfirmed>;
@@ -89,9 +92,8 @@ impl Question {
 
     async fn ask_at(&self, connection: Connection) -> Result<Confirmed, String> {
         let request = ConfirmRequest { cluster_id: self.cluster_id };
-        let answered =
-            remote::client(connection).confirm(request).await.map_err(|status| status.to_string())?;
-        let ConfirmResponse { revision, compacted, .. } = answered.into_inner();
+        let ConfirmResponse { revision, compacted, .. } =
+            streams::ask(&connection, request).await.map_err(|status| status.to_string())?;
         let revision = revision_from_wire(revision)?;
         self.heard.of(revision);
         Ok(Confirmed { revision, compacted: compacted.map(revision_from_wire).transpose()? })

@@ -100,7 +100,8 @@ pub(crate) fn is_keyed(path: &str) -> bool {
 
 /// Whether a call between members lasts for as long as they like.
 pub(crate) fn is_endless(path: &str) -> bool {
-    [KEEP_ALIVE, "/orlop.peer.v1.Peer/Follow", OWN, CARRY_OUT].contains(&path)
+    [KEEP_ALIVE, "/orlop.peer.v1.Peer/Follow", "/orlop.peer.v1.Peer/ConfirmEach", OWN, CARRY_OUT]
+        .contains(&path)
 }
 
 /// Carries calls out in this process.

@@ -98,6 +98,20 @@ impl PeerService {
         }
     }
 
+    /// What is the newest, if this process leads.
+    async fn confirmed(&self, question: ConfirmRequest) -> Result<ConfirmResponse, Status> {
+        self.check(question.cluster_id).await?;
+        let Backend { store, .. } = self.backend.as_ref();
+        // After the question came, and before the look at the revision.
+        store.keys.confirm().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(ConfirmResponse {
+            // Not the newest: below that something may be on its way, and who has just joined would think that it is settled.
+            revision: store.keys.published().get(),
+            compacted: store.keys.compacted().map(Revision::get),
+            term: store.term(),
+        })
+    }
+
     fn heard(&self, request: JoinRequest) -> Refusal {
         let peers = &self.peers;
         if request.cluster_id != peers.cluster_id {
@@ -152,16 +166,21 @@ impl Peer for PeerService {
     }
 
     async fn confirm(&self, request: Request<ConfirmRequest>) -> Result<Response<ConfirmResponse>, Status> {
-        self.check(request.into_inner().cluster_id).await?;
-        let Backend { store, .. } = self.backend.as_ref();
-        // After the question came, and before the look at the revision.
-        store.keys.confirm().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(Response::new(ConfirmResponse {
-            // Not the newest: below that something may be on its way, and who has just joined would think that it is settled.
-            revision: store.keys.published().get(),
-            compacted: store.keys.compacted().map(Revision::get),
-            term: store.term(),
-        }))
+        self.confirmed(request.into_inner()).await.map(Response::new)
+    }
+
+    type ConfirmEachStream = BoxStream<'static, Result<ConfirmResponse, Status>>;
+
+    async fn confirm_each(
+        &self,
+        request: Request<Streaming<ConfirmRequest>>,
+    ) -> Result<Response<Self::ConfirmEachStream>, Status> {
+        let service = self.clone();
+        let answer = move |question: Result<ConfirmRequest, Status>| {
+            let service = service.clone();
+            async move { service.confirmed(question?).await }
+        };
+        Ok(Response::new(request.into_inner().then(answer).boxed()))
     }
 
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {

@@ -76,6 +76,15 @@ impl peer_server::Peer for Source {
         Err(Status::unimplemented(""))
     }
 
+    type ConfirmEachStream = BoxStream<'static, Result<wire::ConfirmResponse, Status>>;
+
+    async fn confirm_each(
+        &self,
+        _: Request<Streaming<wire::ConfirmRequest>>,
+    ) -> Answer<Self::ConfirmEachStream> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn probe(&self, _: Request<wire::ProbeRequest>) -> Answer<wire::ProbeResponse> {
         Err(Status::unimplemented(""))
     }
