@@ -57,6 +57,10 @@ func StartTikvWithFaults(t testing.TB) *Tikv {
 	t.Helper()
 	tikv := newTikv(os.Getenv(RealPD))
 	arguments := []string{"--in-front-of", tikv.realPD}
+	if !tikv.IsReal() {
+		// As in a large store, index and objects lie apart from the logs: they stay locked for a moment behind the commit of their batch.
+		arguments = append(arguments, "--split", tikv.Prefix+"\x03")
+	}
 	process := prepare(t, &Store{kind: "tikv-server", binary: Binary(t, TikvServerBin), args: arguments})
 	process.Spawn()
 	Eventually(t, "the TiKV server says where it is", func() bool {

@@ -291,14 +291,12 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
         for _ in 0..20 {
             cluster.admin("/clear");
             put(&channel, key, "x").await.unwrap();
-            let mut calls: BTreeMap<String, u64> = serde_json::from_str(&cluster.admin("/counts")).unwrap();
-            // The slot's decides. Nobody waits for that of the other records, which may come with the next write.
-            let commits = calls.remove("KvCommit");
-            costs.push((calls.values().sum::<u64>(), commits, calls));
+            let calls: BTreeMap<String, u64> = serde_json::from_str(&cluster.admin("/counts")).unwrap();
+            costs.push((calls.values().sum::<u64>(), calls));
         }
-        let (_, commits, others) = costs.into_iter().min().unwrap();
-        assert_eq!(others, BTreeMap::from([("KvPrewrite".to_owned(), 1)]), "{key}");
-        assert!(matches!(commits, Some(1 | 2)), "{key}: {commits:?}");
+        let (_, cheapest) = costs.into_iter().min().unwrap();
+        // All of its records lie in one region.
+        assert_eq!(cheapest, ["KvPrewrite", "KvCommit"].map(|call| (call.to_owned(), 1)).into(), "{key}");
     }
 }
 

@@ -1,5 +1,5 @@
 //! The two-phase commit of one optimistic transaction (Percolator, as client-go does it): all keys are locked, then the primary
-//! one is committed, which decides, and the others behind the answer.
+//! one is committed, which decides, with those of its region that fit into the same request; and the others behind the answer.
 //!
 //! Not by `tikv-client` 0.4: that leaves out the keys whose region PD does not name, and reports success (ADR 0028). Here a step is
 //! done when a store has answered for each of its keys, and in no other way. Timestamps, the resolving of others' locks and the type
@@ -130,9 +130,37 @@ impl Transaction {
         let keys = self.mutations.iter().map(Mutation::without_value);
         let (primary, secondaries): (Vec<_>, Vec<_>) =
             keys.partition(|mutation| mutation.key == self.primary);
-        self.sender.carry_out(&commit, &primary).await?;
-        self.commit_behind(commit, secondaries);
+        let left = self.commit_primary(&commit, &primary, secondaries).await?;
+        self.commit_behind(commit, left);
         Ok(())
+    }
+
+    /// Decides the transaction, and answers the secondary keys that are not known to be committed with that.
+    ///
+    /// A store carries out one request as a whole or not at all, so neighbours of the primary key may go with it. But only in that very
+    /// request: cut anew after a split of the region, they could be committed without it. So any further try is of the primary key alone.
+    async fn commit_primary(
+        &self,
+        commit: &CommitRequest,
+        primary: &[Mutation],
+        mut secondaries: Vec<Mutation>,
+    ) -> Result<Vec<Mutation>, Error> {
+        if let Ok(route) = self.sender.all.routes.of(&self.primary).await
+            && let Some(first) = secondaries.iter().position(|mutation| route.span.contains(&mutation.key))
+        {
+            let candidates: Vec<_> = primary.iter().chain(secondaries.iter().skip(first)).collect();
+            let part = Part::take(route, &mut candidates.as_slice());
+            let neighbours = first..first + part.mutations.len() - primary.len();
+            match self.sender.send(commit, part).await {
+                Ok(()) => {
+                    secondaries.drain(neighbours);
+                    return Ok(secondaries);
+                }
+                Err((_, Setback::Lasting(error))) => return Err(error),
+                Err((_, Setback::Passing(_) | Setback::Cleared)) => {}
+            }
+        }
+        self.sender.carry_out(commit, primary).await.map(|()| secondaries)
     }
 
     /// Nobody waits for it. Locks that stay are committed by whoever meets them.

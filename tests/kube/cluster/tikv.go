@@ -33,7 +33,8 @@ func (t *tikv) start(ctx context.Context) error {
 	const name = "tikv"
 	logPath := filepath.Join(t.logDir, name+".log")
 	var err error
-	if t.process, err = StartProcess(name, t.logDir, t.binary, nil, nil); err != nil {
+	// As in a large store, index and objects lie apart from the logs.
+	if t.process, err = StartProcess(name, t.logDir, t.binary, []string{"--split", t.prefix + "\x03"}, nil); err != nil {
 		return err
 	}
 	return Poll(ctx, "TiKV says where it is", t.process.Err, func(context.Context) error {

@@ -29,7 +29,11 @@ impl Cluster {
     pub fn start() -> Cluster {
         match real_pd() {
             Some(pd) => Cluster { pd, admin: None, prefix: unique_prefix(), _server: None },
-            None => Cluster::with_faults(),
+            None => {
+                // As in a large store, index and objects lie apart from the logs, and stay locked for a moment behind a commit.
+                let prefix = unique_prefix();
+                Cluster::start_with(&[&format!("--split={prefix}\x03")], prefix)
+            }
         }
     }
 

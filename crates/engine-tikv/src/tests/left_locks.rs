@@ -87,6 +87,46 @@ async fn an_orphaned_secondary_lock_stops_no_commit_after_its_time() {
     assert_eq!(values(&engine, &[&secondary]).await, [Some("2".into())]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_that_decides_leaves_no_lock_in_its_region_and_the_others_follow() {
+    let cluster = Cluster::with_faults();
+    let [below, before, slot, behind, above] = ["a", "l", "m", "n", "z"].map(|name| cluster.key(name));
+    cluster.split(&before).await;
+    cluster.split(&above).await;
+    let engine = cluster.connect().await;
+    let records = [&below, &before, &behind, &above];
+    // Only the first one gets through there.
+    let region = cluster.region(&slot).await;
+    cluster.admin(&format!("/inject?method=KvCommit&kind=refuse&skip=1&count=1000&region={region}")).await;
+    assert_eq!(engine.commit(batch_of(&slot, &records.map(|key| (key, "1")))).await, Ok(()));
+    let unlocked = async { while lock_count(&engine, &cluster).await > 0 {} };
+    // A backstop: nothing here takes time.
+    tokio::time::timeout(Duration::from_secs(60), unlocked).await.expect("no lock stays");
+    assert_eq!(values(&engine, &records).await, vec![Some("1".into()); 4]);
+}
+
+/// The region is split while the request that decides is on its way, and the primary key's half takes no commit from then on.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_neighbour_of_the_primary_key_is_not_committed_without_it() {
+    let cluster = Cluster::with_faults();
+    let (slot, record) = (cluster.key("a"), cluster.key("m"));
+    let (engine, successor) = (cluster.connect().await, cluster.connect().await);
+    cluster.inject("KvCommit", "stall", &slot, 1).await;
+    let commits = async |count| while cluster.calls("KvCommit").await < count {};
+    let mut committing = engine.commit(batch_of(&slot, &[(&record, "1")]));
+    tokio::select! {
+        answer = &mut committing => panic!("{answer:?}"),
+        () = commits(1) => cluster.split(&record).await,
+    }
+    cluster.inject("KvCommit", "refuse", &slot, 1_000).await;
+    tokio::select! {
+        answer = committing => assert!(answer.is_err()),
+        () = commits(5) => {}
+    }
+    successor.settle(&[all(&cluster)]).await.unwrap();
+    assert_eq!(values(&successor, &[&slot, &record]).await, [None, None]);
+}
+
 /// Between the two keys lie regions that nobody leads: asked for their locks, they would refuse again and again.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orphan_is_looked_for_only_where_somebody_reads_or_writes() {
