@@ -18,7 +18,7 @@ pub use clock::{Clock, ManualClock, SystemClock, before, time_of_day};
 pub use long_work::without_holding_up;
 pub use others_first::OthersFirst;
 pub use outbox::{Connected, Outbox, outbox};
-pub use own_task::in_own_task;
+pub use own_task::{begin_ahead, in_own_task};
 #[cfg(feature = "planted-by-environment")]
 pub use planted::is_found_by;
 #[cfg(feature = "planted")]

@@ -21,13 +21,24 @@ pub async fn in_own_task<T: Send + 'static>(
     if let Poll::Ready(done) = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await {
         return Ok(done);
     }
-    let Ok(runtime) = Handle::try_current() else { return Ok(work.await) };
+    match Handle::try_current().is_ok() {
+        true => begin_ahead(work).await,
+        false => Ok(work.await),
+    }
+}
+
+/// As [`in_own_task`], but the task begins with this call: for what is needed later. Panics without a runtime.
+pub fn begin_ahead<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> impl Future<Output = Result<T, Cancelled>> {
     let mut task = JoinSet::new();
-    task.spawn_on(work.in_current_span(), &runtime);
-    match task.join_next().await {
-        Some(Ok(done)) => Ok(done),
-        Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Some(Err(_)) | None => Err(Cancelled),
+    task.spawn(work.in_current_span());
+    async move {
+        match task.join_next().await {
+            Some(Ok(done)) => Ok(done),
+            Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Some(Err(_)) | None => Err(Cancelled),
+        }
     }
 }
 

@@ -386,6 +386,7 @@ fn server_config(
         peer_keepalive: leader_lease(config)
             .map_or(alone.peer_keepalive, |lease| (lease.length / 2, lease.length / 2)),
         record_key_bytes_max: limits.key_bytes_max,
+        reads_ahead: config.engine == EngineKind::Tikv,
         name: config.name.clone(),
         member_id: fleet::member_id(cluster_id, &config.name),
         advertise_client_urls: advertised,

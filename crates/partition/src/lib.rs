@@ -76,7 +76,7 @@ pub use log_reader::{Content, LogFailure, LogHead, LogItem, LogPage, LogReader};
 pub use migration::{Arrival, Copied, Ending, Migration, MigrationFailure, Page, Ready};
 pub use open::{BatchLimits, Candidate, OpenFailure, Presence, Settings, Store, World};
 pub use outcome::{BranchOutcome, OpOutcome, RangeOutcome, TxnOutcome};
-pub use reader::{Chunk, ChunkLimits, Facts, Listed, View};
+pub use reader::{Chunk, ChunkKeys, ChunkLimits, Facts, Listed, View};
 pub use replica::{Applied, Replica, Through, event_of};
 pub use role::{Authority, Confirmed};
 pub use sequencer::Detached;

@@ -165,6 +165,17 @@ impl View {
     /// The encoded `KeyValue`s of the first keys in `range`, at most `keys_max` and about `bytes_max`, and what is
     /// left of the range.
     pub async fn chunk(&self, range: &KeyRange, limits: ChunkLimits) -> Result<Chunk, ReadFailure> {
+        let (keys, rest) = self.find_chunk(range, limits).await?;
+        Ok(Chunk { versions: self.load_chunk(keys).await?, rest })
+    }
+
+    /// The first half of [`View::chunk`], which as a rule needs no engine: who has it can go on with the rest of the range while the
+    /// values are read.
+    pub async fn find_chunk(
+        &self,
+        range: &KeyRange,
+        limits: ChunkLimits,
+    ) -> Result<(ChunkKeys, Option<KeyRange>), ReadFailure> {
         let keys_max = limits.keys_max.clamp(1, KEYS_PER_LOOK_MAX);
         let page = self.page(range, ChunkLimits { keys_max, ..limits }).await?;
         let mut rest = page.rest;
@@ -183,7 +194,12 @@ impl View {
                 None => None,
             };
         }
-        Ok(Chunk { versions: self.shared.values.load(found, self.revision).await?, rest })
+        Ok((ChunkKeys(found), rest))
+    }
+
+    /// The second half: the encoded `KeyValue`s of what this view has found.
+    pub async fn load_chunk(&self, ChunkKeys(found): ChunkKeys) -> Result<Vec<Bytes>, ReadFailure> {
+        self.shared.values.load(found, self.revision).await
     }
 
     /// The first keys in `range` with all that is known of them but their values, at most `keys_max`, and what is left of
@@ -538,6 +554,23 @@ pub struct Facts {
     pub keys: Vec<(Key, KeyMeta)>,
     /// What is left of the range; `None` when this was all.
     pub rest: Option<KeyRange>,
+}
+
+/// The keys of a chunk whose values are still to be read.
+#[derive(Debug, Default)]
+pub struct ChunkKeys(Vec<Found>);
+
+impl ChunkKeys {
+    /// How many they are.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// How long their encoded `KeyValue`s are together, about.
+    pub fn bytes(&self) -> usize {
+        let unread = |found: &Found| found.object_key.len() + found.len(false);
+        self.0.iter().map(|found| found.key_value.as_ref().map_or_else(|| unread(found), Bytes::len)).sum()
+    }
 }
 
 /// A part of a range.

@@ -18,6 +18,9 @@ pub struct Config {
     /// The longest key of a record, in bytes of its encoding, that the engine takes. A request to put a key with a longer one is
     /// refused as too large.
     pub record_key_bytes_max: usize,
+    /// Whether pieces of a streamed range are read before the client asks for them. That pays where each takes a round trip to the engine.
+    /// Where it takes only CPU time the stream gains little, and others wait longer (`docs/performance.md`).
+    pub reads_ahead: bool,
     /// The most conditions, and the most operations in each branch, that a transaction may have.
     pub max_txn_ops: usize,
     /// How much the store may occupy before it takes no new data, in bytes. 0, the default, is no quota: how much
@@ -81,6 +84,7 @@ impl Default for Config {
             advertise_client_urls: vec!["http://localhost:2379".to_owned()],
             max_request_bytes: 1536 << 10,
             record_key_bytes_max: usize::MAX,
+            reads_ahead: false,
             max_txn_ops: crate::convert::from_proto::TXN_OPS_MAX_DEFAULT,
             quota_backend_bytes: 0,
             watch_progress_notify_interval: Duration::from_secs(600),

@@ -14,6 +14,8 @@ use super::Caller;
 pub(super) const UNLIMITED_READS_MAX: usize = 32;
 /// And pages of lists: far more than a kube-apiserver asks for at a time.
 const PAGE_READS_MAX: usize = 256;
+/// And pieces of its streams that are read before they are asked for. Nobody waits for these turns: a stream without them is only slower.
+const PIECES_AHEAD_MAX: usize = 32;
 /// An answer with fewer bytes of values is made without a turn.
 const LARGE_ANSWER_BYTES_MIN: usize = 16 << 10;
 /// The larger ones to transactions and reads of one key have so many together, until they are sent; or there is only one.
@@ -23,6 +25,7 @@ const LARGE_ANSWERS_BYTES_MAX: u32 = 64 << 20;
 pub(crate) struct Turns {
     unlimited_reads: Semaphore,
     page_reads: Semaphore,
+    pieces_ahead: Arc<Semaphore>,
     /// A permit for each byte.
     large_answers: Arc<Semaphore>,
 }
@@ -38,6 +41,7 @@ impl Default for Turns {
         Turns {
             unlimited_reads: Semaphore::new(UNLIMITED_READS_MAX),
             page_reads: Semaphore::new(PAGE_READS_MAX),
+            pieces_ahead: Arc::new(Semaphore::new(PIECES_AHEAD_MAX)),
             large_answers: Arc::new(Semaphore::new(LARGE_ANSWERS_BYTES_MAX as usize)),
         }
     }
@@ -61,6 +65,11 @@ impl Turns {
     pub(crate) async fn list(&self, is_page: bool) -> SemaphorePermit<'_> {
         let turns = if is_page { &self.page_reads } else { &self.unlimited_reads };
         turns.acquire().await.expect("nobody closes it")
+    }
+
+    /// The turn to read a piece of a stream ahead and to keep it, if one is free.
+    pub(crate) fn piece_ahead(&self) -> Option<OwnedSemaphorePermit> {
+        self.pieces_ahead.clone().try_acquire_owned().ok()
     }
 
     /// Waits until there is room for an answer with so many bytes of values.

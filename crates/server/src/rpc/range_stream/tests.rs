@@ -4,13 +4,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
 use engine::MemoryEngine;
-use engine::fault::{FaultEngine, ReadFault};
-use futures_util::FutureExt;
+use engine::fault::{Delay, FaultEngine, ReadFault};
 use layout::KeySpace;
-use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
+use model::{Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
 use partition::{Authority, Confirmed, NotConfirmed, Presence, Settings, Store, World};
 use prometheus_client::registry::Registry;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 use watch::History;
 
 use super::*;
@@ -55,7 +54,7 @@ fn server(store: Store, world: World) -> Server {
         random,
         supervisor,
         permissions: None,
-        config: Config::default(),
+        config: Config { reads_ahead: true, ..Config::default() },
         fleet: None,
         tracing: None,
         metrics,
@@ -97,16 +96,9 @@ async fn the_leader_is_asked_once_for_all_pieces_and_not_for_serializable_ones()
     assert!(stream(false).all(async |piece| piece.is_err()).await);
 }
 
-/// Else the one would hold its revision, and the other one a snapshot, for as long as their clients take nothing.
-#[tokio::test]
-async fn a_piece_and_a_page_of_history_are_read_on_while_their_streams_are_not_polled() {
-    let has_waited = Arc::new(Notify::new());
-    let waits = has_waited.clone();
-    let delay = move |_| {
-        let waits = waits.clone();
-        tokio::task::yield_now().map(move |()| waits.notify_one()).boxed()
-    };
-    let engine = Arc::new(FaultEngine::with_delay(Arc::new(MemoryEngine::new()), Arc::new(delay)));
+/// A server that asks its engine for every value.
+async fn forgetful(delay: Delay) -> (Arc<FaultEngine>, Server) {
+    let engine = Arc::new(FaultEngine::with_delay(Arc::new(MemoryEngine::new()), delay));
     let world = World {
         engine: engine.clone(),
         clock: Arc::new(ManualClock::default()),
@@ -116,11 +108,24 @@ async fn a_piece_and_a_page_of_history_are_read_on_while_their_streams_are_not_p
     let forgetful =
         Settings { history_bytes_max: 0, cache_bytes_max: 0, ..Settings::new(KeySpace::new("").unwrap()) };
     let store = Store::open(world.clone(), forgetful).await.unwrap();
+    (engine, server(store, world))
+}
+
+/// Else the one would hold its revision, and the other one a snapshot, for as long as their clients take nothing.
+#[tokio::test]
+async fn a_piece_and_a_page_of_history_are_read_on_while_their_streams_are_not_polled() {
+    let has_waited = Arc::new(Notify::new());
+    let waits = has_waited.clone();
+    let delay = move |_| {
+        let waits = waits.clone();
+        tokio::task::yield_now().map(move |()| waits.notify_one()).boxed()
+    };
+    let (engine, server) = forgetful(Arc::new(delay)).await;
+    let store = &server.shared.backend.store;
     for number in 0..2 {
         store.keys.txn(Txn::only(put(number))).await.unwrap();
     }
     let (history, all) = (PartitionHistory::new(store.keys.clone()), KeyRange::all());
-    let server = server(store, world);
     let mut stream = pieces(server.shared.backend.clone(), Extensions::new(), RangeOp::of(all.clone()), true);
     for mut parked in
         [stream.next().map(drop).boxed(), history.events(Revision::FIRST, &all).map(drop).boxed()]
@@ -130,4 +135,94 @@ async fn a_piece_and_a_page_of_history_are_read_on_while_their_streams_are_not_p
         // A backstop: nothing here takes time.
         tokio::time::timeout(Duration::from_secs(60), has_waited.notified()).await.expect("it goes on");
     }
+}
+
+const KEYS: usize = 1000;
+
+/// A stream of [`KEYS`] keys for a client with these turns, behind its first piece.
+async fn under_way(server: &Server, turns: &Arc<Turns>) -> BoxStream<'static, Piece> {
+    let backend = &server.shared.backend;
+    backend.store.keys.txn(Txn { success: (0..KEYS).map(put).collect(), ..Txn::default() }).await.unwrap();
+    let mut extensions = Extensions::new();
+    extensions.insert(turns.clone());
+    let mut stream = pieces(backend.clone(), extensions, RangeOp::of(KeyRange::all()), false);
+    assert_eq!(keys_of([stream.next().await.unwrap()]), Vec::from_iter(0..10));
+    stream
+}
+
+fn keys_of(pieces: impl IntoIterator<Item = Piece>) -> Vec<usize> {
+    let versions = pieces.into_iter().flat_map(|piece| piece.unwrap().range_response.unwrap().kvs);
+    let keys = versions.map(|version| layout::object::key_of(&version).unwrap());
+    keys.map(|key| str::from_utf8(&key).unwrap().parse().unwrap()).collect()
+}
+
+fn at_once() -> Delay {
+    Arc::new(|_| ready(()).boxed())
+}
+
+fn free(turns: &Turns) -> Vec<tokio::sync::OwnedSemaphorePermit> {
+    std::iter::from_fn(|| turns.piece_ahead()).collect()
+}
+
+#[tokio::test]
+async fn pieces_are_read_side_by_side_and_come_in_order_whichever_is_there_first() {
+    let (waits, mut waiting) = mpsc::unbounded_channel();
+    let until_dropped = move |_| {
+        let (hold, held) = oneshot::channel::<()>();
+        waits.send(hold).unwrap();
+        held.map(drop).boxed()
+    };
+    let (engine, server) = forgetful(Arc::new(until_dropped)).await;
+    let stream = under_way(&server, &Arc::default()).await;
+    engine.script_reads([ReadFault::Delay(Duration::from_secs(1)); PIECES_AT_ONCE_MAX]);
+    let last_one_first = async {
+        let mut holds = Vec::new();
+        while holds.len() < PIECES_AT_ONCE_MAX {
+            // A backstop: nothing here takes time.
+            holds.push(tokio::time::timeout(Duration::from_secs(60), waiting.recv()).await.unwrap());
+        }
+        while holds.pop().is_some() {
+            tokio::task::yield_now().await;
+        }
+    };
+    let (rest, ()) = tokio::join!(stream.collect::<Vec<_>>(), last_one_first);
+    assert_eq!(keys_of(rest), Vec::from_iter(10..KEYS));
+}
+
+#[tokio::test]
+async fn what_is_read_ahead_takes_turns_of_the_client_and_a_stream_is_whole_without_any() {
+    let ((_, server), turns) = (forgetful(at_once()).await, Arc::default());
+    let all = free(&turns).len();
+    let mut stream = under_way(&server, &turns).await;
+    stream.next().await.unwrap().unwrap();
+    assert_eq!(free(&turns).len(), all - (PIECES_AT_ONCE_MAX - 1));
+    drop(stream);
+    let taken = free(&turns);
+    assert_eq!(taken.len(), all);
+    let rest: Vec<_> = under_way(&server, &turns).await.collect().await;
+    assert_eq!(keys_of(rest), Vec::from_iter(10..KEYS));
+}
+
+#[tokio::test]
+async fn nothing_comes_behind_a_piece_that_could_not_be_read() {
+    let (engine, server) = forgetful(at_once()).await;
+    let stream = under_way(&server, &Arc::default()).await;
+    engine.script_reads([ReadFault::Unavailable]);
+    assert_eq!(stream.map(|piece| piece.is_ok()).collect::<Vec<_>>().await, [false]);
+}
+
+#[tokio::test]
+async fn pieces_that_wait_for_their_client_keep_nothing_from_being_reclaimed() {
+    let (_, server) = forgetful(at_once()).await;
+    let mut stream = under_way(&server, &Arc::default()).await;
+    stream.next().await.unwrap().unwrap();
+    let Store { keys, system, .. } = &server.shared.backend.store;
+    for _ in 0..2 {
+        keys.txn(Txn::only(put(KEYS - 1))).await.unwrap();
+    }
+    system.compact(keys.revision()).await.unwrap();
+    // A backstop: nothing here takes time.
+    tokio::time::timeout(Duration::from_secs(60), keys.reclaimed(keys.revision())).await.unwrap().unwrap();
+    let last = stream.collect::<Vec<_>>().await.pop().unwrap();
+    assert_eq!(last.unwrap_err().message(), EtcdError::Compacted.text());
 }
