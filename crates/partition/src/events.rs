@@ -18,6 +18,7 @@ use layout::{KeySpace, Span};
 use model::{Change, ChangeKind, Event, KeyRange, Revision};
 
 use crate::error::ReadFailure;
+use crate::history::event_to_keep;
 use crate::state::Shared;
 use crate::values::Found;
 use read_ahead::ChangesPage;
@@ -122,7 +123,7 @@ impl Shared {
         }
     }
 
-    /// As [`Shared::changes_after`], with what the changes put.
+    /// As [`Shared::changes_after`], with what the changes put, each in memory of its own.
     pub(crate) async fn events_after(
         &self,
         from: (PartitionId, Slot),
@@ -132,7 +133,9 @@ impl Shared {
         let from = changes.first().map_or(Revision::NONE, |change| change.revision);
         let key_values = self.key_values(&changes, from).await?;
         let events = changes.into_iter().zip(key_values);
-        Ok(events.map(|(change, key_value)| Arc::new(Event::new(change, key_value))).collect())
+        Ok(events
+            .map(|(change, read)| Arc::new(event_to_keep(change, Bytes::copy_from_slice(&read))))
+            .collect())
     }
 
     /// The revision with the slot before the newest one, of a store with one partition: with several, no log alone tells

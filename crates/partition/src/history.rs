@@ -1,7 +1,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use model::{EventBatch, Revision};
+use bytes::Bytes;
+use model::{Change, Event, EventBatch, Key, Revision};
 
 /// The newest batches of a partition, in memory: what watchers read, and how far back the index tells old states.
 #[derive(Debug)]
@@ -65,11 +66,17 @@ fn weight(batch: &EventBatch) -> usize {
     size_of::<EventBatch>() + batch.events.iter().map(|event| event.weight()).sum::<usize>()
 }
 
+/// An event that holds no memory but that of `key_value`. The key of `change` may share its bytes with everything that came over a
+/// connection with it, or with a whole slot.
+pub(crate) fn event_to_keep(change: Change, key_value: Bytes) -> Event {
+    let key = layout::object::key_of(&key_value).ok().and_then(|key| Key::new(key).ok());
+    Event::new(Change { key: key.unwrap_or(change.key), ..change }, key_value)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
-    use model::{Change, ChangeKind, Event, Key};
+    use model::ChangeKind;
 
     fn batch(revision: i64, size: usize) -> Arc<EventBatch> {
         let revision = Revision::new(revision);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use base::{PlantedBug, is_planted};
+use bytes::Bytes;
 use engine::{Direction, KeySpan, Scan};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Epoch, PartitionId, Slot};
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 
 use crate::error::ReadFailure;
 use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead, reclaimed_of};
+use crate::history::event_to_keep;
 use crate::reclaim::{LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
 use crate::state::Shared;
 
@@ -94,7 +96,7 @@ impl Replica {
     }
 
     /// Makes a batch visible that the owner has published; before that the fate of what this process has begun below it has
-    /// to be known.
+    /// to be known. Its values are kept as they are, some for long: [`event_of`] gives each memory of its own.
     pub async fn apply(&self, batch: Arc<EventBatch>) -> Applied {
         self.shared.begun.may_show(batch.revision).await;
         self.apply_now(batch)
@@ -157,7 +159,12 @@ impl Replica {
             if page.through <= after {
                 return Ok(after);
             }
-            self.apply(Arc::new(EventBatch { after, revision: page.through, events: page.events })).await;
+            // What was read together shares its memory.
+            let own = |read: Arc<Event>| {
+                event_to_keep(read.change.clone(), Bytes::copy_from_slice(&read.key_value))
+            };
+            let events = page.events.into_iter().map(own).map(Arc::new).collect();
+            self.apply(Arc::new(EventBatch { after, revision: page.through, events })).await;
         }
     }
 
@@ -255,8 +262,10 @@ fn rest_of(batch: &EventBatch, position: Revision) -> EventBatch {
 }
 
 /// The event of a key's version that is known by its encoded `KeyValue`, as it comes from an owner. `previous` is the
-/// revision that it replaced; an error says what is wrong with the bytes.
-pub fn event_of(key_value: bytes::Bytes, previous: Revision, is_delete: bool) -> Result<Event, &'static str> {
+/// revision that it replaced; an error says what is wrong with the bytes. They are copied, so that the event does not keep the
+/// message in memory that it came in.
+pub fn event_of(key_value: &[u8], previous: Revision, is_delete: bool) -> Result<Event, &'static str> {
+    let key_value = Bytes::copy_from_slice(key_value);
     let meta = meta_of(&key_value)?;
     let key = Key::new(layout::object::key_of(&key_value)?).map_err(|_| "its key is empty")?;
     let kind = if is_delete { ChangeKind::Delete } else { ChangeKind::Put(meta) };

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use base::{Clock, Failure, Supervisor};
-use bytes::Bytes;
 use engine::{Engine, Snapshot};
 use layout::KeySpace;
 use layout::log::{Incarnation, PartitionId};
@@ -355,13 +354,13 @@ impl Shared {
         known.others.get(place).is_some_and(|others| others.load(Ordering::SeqCst) > revision.get())
     }
 
-    /// Keeps the values of events of other processes at hand.
+    /// Keeps the values of events of other processes at hand. History shares them with the cache, where a single one may stay for long:
+    /// so each has to have memory of its own.
     pub(crate) fn remember(&self, events: &[Arc<Event>]) {
         for event in events.iter().filter(|event| !event.is_delete()) {
             let Change { key, revision, .. } = &event.change;
             let object_key = self.space.object_key(key.as_slice(), *revision);
-            // Copied, so that one value does not keep the whole message in memory that it came in.
-            self.values.remember(object_key, Bytes::copy_from_slice(&event.key_value));
+            self.values.remember(object_key, event.key_value.clone());
         }
     }
 

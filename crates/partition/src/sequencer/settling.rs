@@ -13,6 +13,7 @@ use model::{Change, ChangeKind, Event, Key, Revision};
 use super::{Command, Done, Evaluated, Reply, Round, Sequencer};
 use crate::error::TxnFailure;
 use crate::evaluate::{Pending, take_back};
+use crate::history::event_to_keep;
 use crate::log_writer::{AppendError, LogWriter, append_to_all};
 use crate::shared_log::HeldLog;
 use crate::source::Source;
@@ -130,7 +131,7 @@ impl Sequencer {
             if pending.object.is_some() {
                 self.shared.values.remember(pending.object_key, key_value.clone());
             }
-            events.push(Arc::new(Event::new(compact(pending.change, &key_value), key_value)));
+            events.push(Arc::new(event_to_keep(pending.change, key_value)));
         }
         if self.reaches_all() {
             // As the logs tell them later: within a revision, partition by partition.
@@ -209,13 +210,4 @@ fn writes_of(pending: &[Pending], space: &KeySpace, before: Revision) -> Vec<Wri
         });
     }
     writes
-}
-
-/// The change with its key out of `key_value`, which history holds anyway: the key that came with the request shares
-/// its bytes with everything else that came over the connection with it, and would keep all of that in memory.
-fn compact(change: Change, key_value: &Bytes) -> Change {
-    match layout::object::key_of(key_value).ok().and_then(|key| Key::new(key).ok()) {
-        Some(key) => Change { key, ..change },
-        None => change,
-    }
 }

@@ -59,7 +59,7 @@ pub(super) fn events_from_wire(events: Vec<wire::Event>) -> Result<Vec<Arc<Event
     let mut read: Vec<Arc<Event>> = Vec::with_capacity(events.len());
     for wire::Event { previous, deletes, key_value } in events {
         let previous = revision_from_wire(previous)?;
-        let event = partition::event_of(key_value, previous, deletes).map_err(str::to_owned)?;
+        let event = partition::event_of(&key_value, previous, deletes).map_err(str::to_owned)?;
         let at = event.change.revision;
         if previous >= at || read.last().is_some_and(|last| at < last.change.revision) {
             return Err(format!("an event at {at} is out of order"));
@@ -138,6 +138,15 @@ mod tests {
 
     fn sent(batch: &EventBatch) -> Result<EventBatch, String> {
         batch_from_wire(wire::Batch::decode(batch_to_wire(batch)).unwrap())
+    }
+
+    #[test]
+    fn events_do_not_keep_the_message_in_memory_that_they_came_in() {
+        let events = vec![event(b"a", 6, 0, Some(vec![1; 100])), event(b"b", 6, 2, None)];
+        let message =
+            batch_to_wire(&EventBatch { after: Revision::new(5), revision: Revision::new(6), events });
+        let arrived = batch_from_wire(wire::Batch::decode(message.clone()).unwrap()).unwrap();
+        assert!(message.is_unique() && arrived.events.len() == 2);
     }
 
     proptest! {
