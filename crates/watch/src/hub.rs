@@ -71,8 +71,9 @@ pub(crate) struct Joining<'a> {
 }
 
 impl Signal {
-    pub(crate) fn take_ready(&self) -> Vec<WatchId> {
-        std::mem::take(&mut self.ready.lock())
+    /// Adds the watchers that were handed something to `ready`.
+    pub(crate) fn take_ready(&self, ready: &mut impl Extend<WatchId>) {
+        ready.extend(self.ready.lock().drain(..));
     }
 
     /// Completes when a watcher was handed something since the last time.
@@ -121,7 +122,7 @@ impl Hub {
         if batch.revision <= self.position() {
             return;
         }
-        let mut touched: Vec<Arc<Member>> = Vec::new();
+        let mut touched: Vec<&Member> = Vec::new();
         for event in &batch.events {
             members.groups.visit(event.change.key.as_slice(), |place| {
                 let Some(Some(member)) = members.seats.get(place) else { return };
@@ -131,7 +132,7 @@ impl Hub {
                 let mut inbox = member.inbox.lock();
                 if inbox.hand(event) && inbox.last_batch < batch.revision {
                     inbox.last_batch = batch.revision;
-                    touched.push(member.clone());
+                    touched.push(member);
                 }
             });
         }

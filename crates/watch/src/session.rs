@@ -1,9 +1,11 @@
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::vec;
 
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
+use foldhash::HashMap;
 use model::{Event, Revision};
 use thiserror::Error;
 
@@ -64,8 +66,9 @@ enum Phase {
 
 struct Staged {
     id: WatchId,
-    events: Vec<Arc<Event>>,
-    /// The first of them, with what they replaced. What was looked up stays when a future is dropped, which each message of the client does:
+    /// Those that are not in `whole` yet. They are moved there: to count the owners of what all watchers share is slow.
+    events: vec::IntoIter<Arc<Event>>,
+    /// The first events, with what they replaced. What was looked up stays when a future is dropped, which each message of the client does:
     /// the store may not keep it for as long as a large revision takes.
     whole: Vec<(Arc<Event>, Option<Bytes>)>,
     /// For so many of the others it was looked up together.
@@ -79,7 +82,7 @@ struct Staged {
 impl Staged {
     fn new(id: WatchId, events: Vec<Arc<Event>>, revision: Revision) -> Staged {
         let whole = Vec::with_capacity(events.len());
-        Staged { id, events, whole, looked_up: 0, bytes: 0, revision }
+        Staged { id, events: events.into_iter(), whole, looked_up: 0, bytes: 0, revision }
     }
 }
 
@@ -168,7 +171,7 @@ impl Session {
             hub,
             history,
             signal,
-            watchers: HashMap::new(),
+            watchers: HashMap::default(),
             next_id: 0,
             ready: VecDeque::new(),
             behind: VecDeque::new(),
@@ -273,7 +276,7 @@ impl Session {
             if let Some(update) = self.finish_staged().await? {
                 return Ok(update);
             }
-            self.ready.extend(self.signal.take_ready());
+            self.signal.take_ready(&mut self.ready);
             if is_planted(PlantedBug::ProgressBeforeEvent)
                 && let Some(update) = self.progress()
             {
@@ -327,7 +330,7 @@ impl Session {
         let watcher = self.watchers.get(&id);
         let wants_previous = watcher.is_some_and(|watcher| watcher.request.previous);
         let began_compacted = watcher.and_then(|watcher| watcher.began_compacted);
-        while let Some(event) = staged.events.get(staged.whole.len()) {
+        while let Some(event) = staged.events.as_slice().first() {
             let change = &event.change;
             let is_new_revision =
                 staged.whole.last().is_some_and(|(last, _)| last.change.revision != change.revision);
@@ -344,7 +347,7 @@ impl Session {
             let at_hand = if wants_previous { event.previous() } else { None };
             let is_missing = wants_previous && at_hand.is_none() && !change.previous.is_none();
             if is_missing && staged.looked_up == 0 {
-                let next = looked_up_together(staged.events.get(staged.whole.len()..).unwrap_or_default());
+                let next = looked_up_together(staged.events.as_slice());
                 // Before: if this future is dropped, the next one asks for each alone, and gets on however often that happens.
                 staged.looked_up = next.len();
                 if next.len() > 1
@@ -365,16 +368,13 @@ impl Session {
                 false => at_hand,
             };
             staged.bytes += event.key_value.len() + previous.as_ref().map_or(0, Bytes::len);
-            staged.whole.push((event.clone(), previous));
+            staged.whole.extend(staged.events.next().map(|event| (event, previous)));
             staged.looked_up = staged.looked_up.saturating_sub(1);
         }
         staged.bytes = 0;
         let events = std::mem::take(&mut staged.whole);
         let revision = match events.last() {
-            Some((last, _)) if events.len() < staged.events.len() => {
-                staged.events.drain(..events.len());
-                last.change.revision
-            }
+            Some((last, _)) if !staged.events.as_slice().is_empty() => last.change.revision,
             _ => {
                 let revision = staged.revision;
                 self.staged = None;
@@ -524,7 +524,7 @@ impl Session {
         }
         // In this order: what was handed out up to the position is among the ready ones then.
         let position = self.hub.settled_position();
-        self.ready.extend(self.signal.take_ready());
+        self.signal.take_ready(&mut self.ready);
         if !self.ready.is_empty() && !is_planted(PlantedBug::ProgressBeforeEvent) {
             return None;
         }
