@@ -103,31 +103,39 @@ impl Leases {
         self.shared.loaded.subscribe()
     }
 
-    /// Gives a lease its full TTL again. While it is being revoked this waits until it has vanished, at most
-    /// `patience`, so that a client that knows of the end sees no key of it; `None` then, and for an unknown lease.
-    pub async fn renew(&self, lease: LeaseId, patience: Duration) -> Result<Option<LeaseTtl>, Status> {
+    /// Gives the first ones of `leases` their full TTL again, with one proof of the lead for all, and answers these TTLs: at least one, and
+    /// `None` for an unknown lease.
+    ///
+    /// One that is being revoked is answered when it has vanished, so that a client that knows of the end sees no key of it; after
+    /// `patience` that is given up. It is answered alone: a client counts a TTL from when it hears of it, so none may wait.
+    pub async fn renew(
+        &self,
+        leases: &[LeaseId],
+        patience: Duration,
+    ) -> Result<Vec<Option<LeaseTtl>>, Status> {
         let clock = &self.shared.clock;
-        let (renewal, ended) = {
+        let (ttls, ended) = {
             let mut book = self.shared.book.lock();
-            let renewal = book.table.renew(lease, self.shared.now());
-            let ended =
-                (renewal == Renewal::Revoking).then(|| book.ends.entry(lease).or_default().subscribe());
-            (renewal, ended)
+            let now = self.shared.now();
+            let renew = |lease: &LeaseId| match book.table.renew(*lease, now) {
+                Renewal::Renewed(ttl) => Some(Some(ttl)),
+                Renewal::Unknown => Some(None),
+                Renewal::Revoking => None,
+            };
+            let ttls: Vec<_> = leases.iter().map_while(renew).collect();
+            let revoking = leases.first().filter(|_| ttls.is_empty());
+            (ttls, revoking.map(|lease| book.ends.entry(*lease).or_default().subscribe()))
         };
-        // After the renewal: whoever takes over later gives the lease its full time.
+        // After the renewal: whoever takes over later gives the leases their full time.
         self.confirm().await?;
-        let mut ended = match (renewal, ended) {
-            (Renewal::Renewed(ttl), _) => {
-                self.shared.metrics.leases.renewed.inc();
-                return Ok(Some(ttl));
-            }
-            (Renewal::Revoking, Some(ended)) => ended,
-            (Renewal::Unknown | Renewal::Revoking, _) => return Ok(None),
+        let Some(mut ended) = ended else {
+            self.shared.metrics.leases.renewed.inc_by(ttls.iter().flatten().count() as u64);
+            return Ok(ttls);
         };
         self.shared.woken.notify_one();
         tokio::select! {
             biased;
-            _ = ended.changed() => Ok(None),
+            _ = ended.changed() => Ok(vec![None]),
             () = clock.sleep_until(clock.now() + patience) => Err(EtcdError::Timeout.into()),
         }
     }

@@ -278,13 +278,21 @@ func aLeaseIsWhoseKeysHangOnIt(t *testing.T, p *permitted) {
 		_, err := c.Lease.LeaseRevoke(deadline(t), &pb.LeaseRevokeRequest{ID: lease})
 		return err
 	}
-	renew := func(c *wire.Client, lease int64) error {
+	// The error is that of the last lease.
+	renew := func(c *wire.Client, leases ...int64) error {
 		stream, err := c.Lease.LeaseKeepAlive(deadline(t))
 		if err != nil {
 			return err
 		}
-		if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: lease}); err != nil {
-			return err
+		for _, lease := range leases {
+			if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: lease}); err != nil {
+				return err
+			}
+		}
+		for range leases[1:] {
+			if _, err := stream.Recv(); err != nil {
+				t.Fatalf("a keep-alive before the last one: %v", err)
+			}
 		}
 		_, err = stream.Recv()
 		return err
@@ -316,6 +324,9 @@ func aLeaseIsWhoseKeysHangOnIt(t *testing.T, p *permitted) {
 	if !denied(t, hang(apiserver, "/registry/pods/b", 1)) || !denied(t, revoke(apiserver, 1)) ||
 		!denied(t, renew(apiserver, 1)) || !denied(t, ask(apiserver, 1)) || !denied(t, list(apiserver)) {
 		t.Error("a lease with somebody else's keys was used")
+	}
+	if !denied(t, renew(apiserver, 2, 2, 2, 1)) {
+		t.Error("a lease with somebody else's keys was renewed together with a client's own")
 	}
 	if denied(t, askTime(apiserver, 1)) {
 		t.Error("the time of a lease was kept from a client that did not ask for its keys")

@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use base::{ManualClock, SeededRandom, Supervisor, TaskKind};
 use engine::MemoryEngine;
 use layout::KeySpace;
@@ -6,23 +8,50 @@ use prometheus_client::registry::Registry;
 
 use super::*;
 
-#[tokio::test]
-async fn a_lease_has_after_an_outage_what_it_had_when_the_leaders_own_ran_out() {
-    let (clock, secs) = (Arc::new(ManualClock::default()), Duration::from_secs);
+/// A leader among several, whose engine has the time of `clock` and counts in `asked` how often it tells it.
+async fn leader(clock: &Arc<ManualClock>, asked: Arc<AtomicUsize>) -> (Store, Leases, Supervisor) {
     let supervisor = Supervisor::new(Shutdown::new());
     let of_engine = clock.clone();
+    let time = move || {
+        asked.fetch_add(1, Ordering::Relaxed);
+        of_engine.now()
+    };
     let world = World {
-        engine: Arc::new(MemoryEngine::new().with_time(move || of_engine.now())),
+        engine: Arc::new(MemoryEngine::new().with_time(time)),
         clock: clock.clone(),
         random: Arc::new(SeededRandom::new(1)),
         supervisor: supervisor.clone(),
     };
-    let leader_lease = Some(LeaderLease { length: secs(2) });
+    let leader_lease = Some(LeaderLease { length: Duration::from_secs(2) });
     let store = Store::open(world, Settings { leader_lease, ..Settings::new(KeySpace::default()) });
     let store = store.await.unwrap();
     let metrics = Metrics::new(&mut Registry::default());
     let (leases, driver) = Leases::start(&store, clock.clone(), metrics, supervisor.shutdown().clone());
     supervisor.spawn("leases", TaskKind::Essential, driver);
+    (store, leases, supervisor)
+}
+
+#[tokio::test]
+async fn leases_are_renewed_with_one_proof_of_the_lead_and_none_waits_for_one_that_ends() {
+    let (clock, asked) = (Arc::new(ManualClock::default()), Arc::new(AtomicUsize::new(0)));
+    let (store, leases, _tasks) = leader(&clock, asked.clone()).await;
+    let ([long, short, unknown], ttl) = ([1, 2, 3].map(LeaseId), LeaseTtl::clamped(10, 1));
+    store.system.grant(long, ttl.unwrap()).await.unwrap();
+    store.system.grant(short, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
+    let renew = async |which: &[LeaseId]| leases.renew(which, Duration::from_secs(60)).await.unwrap();
+    asked.store(0, Ordering::Relaxed);
+    assert_eq!(renew(&[long, unknown, long]).await, [ttl, None, ttl]);
+    assert_eq!(asked.load(Ordering::Relaxed), 1);
+    clock.advance(Duration::from_secs(1));
+    let (before, behind) = ([long, short, long], [short, long]);
+    assert_eq!(tokio::join!(renew(&before), renew(&behind)), (vec![ttl], vec![None]));
+    assert!(!leases.exists(short));
+}
+
+#[tokio::test]
+async fn a_lease_has_after_an_outage_what_it_had_when_the_leaders_own_ran_out() {
+    let (clock, secs) = (Arc::new(ManualClock::default()), Duration::from_secs);
+    let (store, leases, _tasks) = leader(&clock, Arc::default()).await;
     let lease = LeaseId(1);
     store.system.grant(lease, LeaseTtl::clamped(10, 1).unwrap()).await.unwrap();
     let left_after = async |time: Duration| {
@@ -36,5 +65,5 @@ async fn a_lease_has_after_an_outage_what_it_had_when_the_leaders_own_ran_out() 
     for _ in 0..7 {
         left_after(secs(1)).await;
     }
-    assert_eq!(leases.renew(lease, secs(60)).await.unwrap(), None, "and it ends when that is over");
+    assert_eq!(leases.renew(&[lease], secs(60)).await.unwrap(), [None], "and it ends when that is over");
 }

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use model::{LeaseId, LeaseTtl};
 use partition::SystemFailure;
 use proto::etcdserverpb::{
@@ -25,6 +25,8 @@ const DRAWS_MAX: usize = 8;
 /// How long a keepalive waits for a lease that is being revoked to vanish. The other leases of its stream wait with
 /// it, as in etcd, so that it must end before a common TTL does.
 const VANISHING_PATIENCE: Duration = Duration::from_secs(5);
+/// So many keepalives that wait on one stream are answered together: on TiKV that takes a round trip to PD.
+const KEEPALIVES_TOGETHER_MAX: usize = 256;
 
 /// The lease service.
 pub(crate) struct LeaseService(pub(crate) Arc<Backend>);
@@ -52,12 +54,27 @@ impl LeaseService {
     }
 }
 
-async fn keep_alive(backend: &Backend, access: &Access, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    access.write_lease(LeaseId(id), &backend.store.keys)?;
+/// Answers the first ones of the requests that are `waiting`, at least one. An error is the very first one's.
+async fn keep_alive(
+    backend: &Backend,
+    access: &Access,
+    waiting: &[Result<LeaseKeepAliveRequest, Status>],
+) -> Result<Vec<LeaseKeepAliveResponse>, Status> {
+    let mut allowed = waiting.iter().map(|request| {
+        let lease = LeaseId(request.clone()?.id);
+        access.write_lease(lease, &backend.store.keys).map(|()| lease)
+    });
+    let mut leases = Vec::from_iter(allowed.next().transpose()?);
+    leases.extend(allowed.map_while(Result::ok));
     // Before the renewal: else a lease could end at a revision at which the client was told that it lives.
     let header = backend.newest_header();
-    let ttl = backend.leases.renew(LeaseId(id), VANISHING_PATIENCE).await?;
-    Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, LeaseTtl::secs) })
+    let ttls = backend.leases.renew(&leases, VANISHING_PATIENCE).await?;
+    let ttls = ttls.into_iter().map(|ttl| ttl.map_or(0, LeaseTtl::secs));
+    Ok(leases
+        .into_iter()
+        .zip(ttls)
+        .map(|(LeaseId(id), ttl)| LeaseKeepAliveResponse { header, id, ttl })
+        .collect())
 }
 
 #[async_trait]
@@ -95,20 +112,20 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let extensions = request.extensions().clone();
-        let state = Some((request.into_inner(), self.0.clone(), extensions));
-        let answers = stream::unfold(state, |state| async move {
-            let (mut requests, backend, extensions) = state?;
-            let answer = match requests.message().await {
+        let (_, extensions, requests) = request.into_parts();
+        let state = (requests.ready_chunks(KEEPALIVES_TOGETHER_MAX), Vec::new(), self.0.clone(), extensions);
+        let answers =
+            stream::try_unfold(state, |(mut requests, mut waiting, backend, extensions)| async move {
+                if waiting.is_empty() {
+                    let Some(arrived) = requests.next().await else { return Ok::<_, Status>(None) };
+                    waiting = arrived;
+                }
                 // Asked each time: what a client may do can change while its stream lives.
-                Ok(Some(request)) => keep_alive(&backend, &backend.access(&extensions), request.id).await,
-                Ok(None) => return None,
-                Err(status) => Err(status),
-            };
-            let next = answer.is_ok().then_some((requests, backend, extensions));
-            Some((answer, next))
-        });
-        Ok(Response::new(answers.boxed()))
+                let answers = keep_alive(&backend, &backend.access(&extensions), &waiting).await?;
+                let left = waiting.split_off(answers.len());
+                Ok(Some((stream::iter(answers).map(Ok), (requests, left, backend, extensions))))
+            });
+        Ok(Response::new(answers.try_flatten().boxed()))
     }
 
     async fn lease_time_to_live(

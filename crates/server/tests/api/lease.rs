@@ -211,6 +211,21 @@ async fn a_keepalive_gives_the_full_time_again_and_tells_of_the_end_only_when_no
 }
 
 #[tokio::test]
+async fn keepalives_that_come_at_once_are_all_answered_in_their_order() {
+    let server = TestServer::start().await;
+    for (id, ttl) in [(1, 10), (2, 2), (3, 30)] {
+        grant(&server, id, ttl).await;
+    }
+    server.clock.advance(Duration::from_secs(2));
+    let expected = [(1, 10), (2, 0), (404, 0), (3, 30), (3, 30)].repeat(200);
+    let requests = tokio_stream::iter(expected.clone()).map(|(id, _)| LeaseKeepAliveRequest { id });
+    let answers = server.lease().lease_keep_alive(requests).await.unwrap().into_inner();
+    let told: Vec<_> = answers.map(Result::unwrap).map(|answer| (answer.id, answer.ttl)).collect().await;
+    assert_eq!(told, expected);
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_restart_gives_a_live_lease_its_full_time_again() {
     let server = TestServer::start().await;
     let lease = grant(&server, 0, 60).await;

@@ -55,8 +55,11 @@ impl Client {
 
     async fn renew(&self, lease: LeaseId) {
         let live_before = self.oracle.known().leases.get(&lease) == Some(&false);
-        let renewed =
-            self.change(|process| async move { process.leases()?.renew(lease, PATIENCE).await }).await;
+        let renewed = self
+            .change(|process| async move {
+                process.leases()?.renew(&[lease], PATIENCE).await.map(|mut ttls| ttls.pop().flatten())
+            })
+            .await;
         let Ok(Answered { answer, begun, .. }) = renewed else { return };
         match answer {
             Ok(Some(ttl)) => self.promise(lease, begun, ttl),
