@@ -2,6 +2,7 @@ package harness
 
 import (
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"testing"
@@ -16,11 +17,20 @@ const (
 )
 
 // FreePort returns a loopback port that no other test of this run gets, in this process or in another.
-//
-// Ports come in pairs: the even one is returned, the odd one above it stays bound until the test ends and is the proof
-// that the pair is taken.
 func FreePort(t testing.TB) int {
 	t.Helper()
+	port, claim, err := ClaimPort()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = claim.Close() })
+	return port
+}
+
+// ClaimPort is [FreePort] for who is no test: the port is theirs until they close the claim.
+//
+// Ports come in pairs: the even one is returned, the odd one above it stays bound and is the proof that the pair is taken.
+func ClaimPort() (int, io.Closer, error) {
 	for range portAttempts {
 		port := portFirst + 2*rand.IntN((portLast-portFirst)/2)
 		claim, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port+1))
@@ -33,9 +43,7 @@ func FreePort(t testing.TB) int {
 			continue
 		}
 		_ = probe.Close()
-		t.Cleanup(func() { _ = claim.Close() })
-		return port
+		return port, claim, nil
 	}
-	t.Fatalf("no free loopback port between %d and %d in %d attempts", portFirst, portLast, portAttempts)
-	return 0
+	return 0, nil, fmt.Errorf("no free loopback port between %d and %d in %d attempts", portFirst, portLast, portAttempts)
 }

@@ -180,7 +180,7 @@ func (s *Store) Spawn() {
 	cmd.Dir = filepath.Dir(s.logPath)
 	cmd.Env = append(cleanEnviron(), s.env...)
 	cmd.Stdout, cmd.Stderr = log, log
-	if err := startTied(cmd); err != nil {
+	if err := StartTied(cmd); err != nil {
 		s.t.Fatalf("starting %s: %v", s.binary, err)
 	}
 	exited := make(chan struct{})

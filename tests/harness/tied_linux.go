@@ -25,7 +25,8 @@ var starter = sync.OnceValue(func() chan<- startRequest {
 	return requests
 })
 
-func startTied(cmd *exec.Cmd) error {
+// StartTied starts a process that cannot outlive this one.
+func StartTied(cmd *exec.Cmd) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	request := startRequest{cmd: cmd, result: make(chan error)}
 	starter() <- request

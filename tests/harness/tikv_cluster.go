@@ -19,8 +19,8 @@ const (
 	RealTikvBin = "ORLOP_TEST_TIKV_BIN"
 
 	replicas = 3
-	// The settings are TiKV's own, its times for elections too, but for what three stores on one machine have no room for.
-	tikvSettings = `
+	// TikvSettings are TiKV's own, its times for elections too, but for what three stores on one machine have no room for.
+	TikvSettings = `
 [storage]
 reserve-space = "0"
 reserve-raft-space = "0"
@@ -97,7 +97,7 @@ func startPD(t testing.TB) (members []*Store) {
 
 func startTikvStore(t testing.TB, pd string) *Store {
 	settings := filepath.Join(t.TempDir(), "tikv.toml")
-	if err := os.WriteFile(settings, []byte(tikvSettings), 0o644); err != nil {
+	if err := os.WriteFile(settings, []byte(TikvSettings), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	address := freeAddress(t)

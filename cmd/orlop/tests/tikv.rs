@@ -227,10 +227,7 @@ async fn more_keys_than_tikv_takes_at_once_are_refused_and_can_be_deleted_in_par
 
 #[tokio::test]
 async fn who_leads_has_tikv_forget_old_versions() {
-    if Cluster::rules_out("a safe point of its own") {
-        return;
-    }
-    let cluster = Cluster::with_faults();
+    let Some(cluster) = Cluster::of_its_own(&[]) else { return };
     let (endpoints, prefix) = (cluster.endpoints(), cluster.prefix());
     let flags = [FREE_PORT, FREE_PEER_PORT, "--engine=tikv", &endpoints, &prefix, "--tikv-gc-lifetime=1m"];
     let mut first = Program::start(&flags);
@@ -288,16 +285,13 @@ async fn it_waits_for_pd_alive_and_not_ready() {
 /// As when a cluster was deleted and set up again under its names, and the servers were forgotten.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_cluster_at_the_address_of_pd_is_named_and_not_taken_for_the_store() {
-    if Cluster::rules_out("a cluster that is replaced") {
-        return;
-    }
-    let pd = free_address();
-    let cluster = Cluster::start_at(&pd, unique_prefix());
+    let pd = format!("--pd-addr={}", free_address());
+    let Some(cluster) = Cluster::of_its_own(&[&pd]) else { return };
     let (mut server, channel) = serve(&cluster).await;
     put(&channel, "a", "1").await.unwrap();
     let flags = ["--engine=tikv", &cluster.endpoints(), &cluster.prefix()].map(str::to_owned);
     drop(cluster);
-    let _other = Cluster::start_at(&pd, unique_prefix());
+    let _other = Cluster::of_its_own(&[&pd]);
     server.log_line("belongs to another cluster than before");
     let (read, written) = tokio::join!(try_get(&channel, "a"), put(&channel, "a", "2"));
     assert!(read.is_err() && written.is_err(), "{read:?} {written:?}");
@@ -307,10 +301,7 @@ async fn another_cluster_at_the_address_of_pd_is_named_and_not_taken_for_the_sto
 
 #[tokio::test]
 async fn a_machine_whose_time_is_off_is_told_so_and_loses_nothing_when_pds_clock_jumps() {
-    if Cluster::rules_out("to move PD's clock") {
-        return;
-    }
-    let cluster = Cluster::with_faults();
+    let Some(cluster) = Cluster::of_its_own(&[]) else { return };
     cluster.admin("/advance?ms=3600000");
     let (mut server, channel) = serve(&cluster).await;
     let told = server.log_line("this machine's time is not that of the TiKV cluster");

@@ -17,20 +17,22 @@ const Usage = `  /split?key=K                    a region begins at K
   /remove?region=ID               as /stop, and PD does not know that store any more
   /second                         a second address of PD, which names second addresses of the stores
   /cut?region=ID                  as /stop, only for who was given that address
-  /advance?ms=N                   PD's clock moves on; in front of another cluster that is waited for
+  /advance?ms=N                   PD's clock moves on; with --in-front-of that is waited for
   /member?url=URL                 PD names a second member, which is whatever listens there
   /silence                        whoever gets timestamps hears nothing more, unless it connects anew
+  /async?key=K                    a lock on K is listed as that of an async commit
   /inject?method=M&kind=K[&count=N][&skip=N][&ms=N][&region=ID]
                                   the next N calls of M (KvPrewrite, KvCommit, KvGet, ...) meet K:
                                   busy notleader epoch regionnotfound diskfull noregion refuse lose delay hang stall
   /counts                         how often each method was called since /clear
   /unmet                          how many calls the faults in force are still to hit
   /clear                          no faults, counts from 0
-Not in front of another cluster:
-  /regions                        all of them
-  /safepoint                      below which timestamp old versions are forgotten
-  /pd9                            PD keeps safe points as from 9.0 on
-  /async?key=K                    a lock on K is listed as that of an async commit
+Not with --in-front-of:
+  /stand?ms=N                     PD's machine was ahead for a moment: PD's clock jumps, and stands still for as long
+  /safepoint                      below which timestamp old versions may be forgotten
+  /collected                      is answered when they are
+  /pd9                            PD keeps safe points as from 9.0 on, unless it is a real one
+  /regions                        all of them, unless they are real ones
 `
 
 // sideDoor answers requests that are all GET, so that they can be typed into a browser.
@@ -45,7 +47,8 @@ func (s *Server) sideDoor() http.Handler {
 	mux.HandleFunc("/cut", ofRegion(func(id uint64) error { return s.stopLeader(id, s.second) }))
 	mux.HandleFunc("/member", func(_ http.ResponseWriter, r *http.Request) { s.faults.follower.Store(new(r.FormValue("url"))) })
 	mux.HandleFunc("/silence", func(http.ResponseWriter, *http.Request) { s.faults.silenced.Add(1) })
-	mux.HandleFunc("/advance", s.advance)
+	mux.HandleFunc("/advance", ofTime(func(_ context.Context, by time.Duration) error { return s.backend.advance(by) }))
+	mux.HandleFunc("/async", func(_ http.ResponseWriter, r *http.Request) { s.faults.async.Store(r.FormValue("key"), true) })
 	mux.HandleFunc("/inject", s.inject)
 	mux.HandleFunc("/counts", func(w http.ResponseWriter, r *http.Request) {
 		s.faults.mu.Lock()
@@ -54,13 +57,30 @@ func (s *Server) sideDoor() http.Handler {
 	})
 	mux.HandleFunc("/unmet", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, s.faults.unmet()) })
 	mux.HandleFunc("/clear", func(w http.ResponseWriter, r *http.Request) { s.faults.clear() })
-	if own, ok := s.backend.(*cluster); ok {
-		own.answerOn(mux)
+	if own, ok := s.backend.(exclusive); ok {
+		answerFor(own, mux)
 	}
 	return mux
 }
 
-// answerOn adds the requests that reach into the cluster itself.
+// answerFor adds the requests that concern all users of a cluster.
+func answerFor(own exclusive, mux *http.ServeMux) {
+	mux.HandleFunc("/stand", ofTime(own.stand))
+	mux.HandleFunc("/safepoint", func(w http.ResponseWriter, r *http.Request) {
+		if safePoint, err := own.safePoint(r.Context()); err != nil {
+			http.Error(w, err.Error(), http.StatusBadGateway)
+		} else {
+			fmt.Fprint(w, safePoint)
+		}
+	})
+	mux.HandleFunc("/collected", func(w http.ResponseWriter, r *http.Request) {
+		if err := own.awaitCollection(r.Context()); err != nil {
+			http.Error(w, err.Error(), http.StatusBadGateway)
+		}
+	})
+	own.answerOn(mux)
+}
+
 func (c *cluster) answerOn(mux *http.ServeMux) {
 	mux.HandleFunc("/regions", func(w http.ResponseWriter, r *http.Request) {
 		for _, region := range c.regions.ScanRegions(nil, nil, 0) {
@@ -68,17 +88,11 @@ func (c *cluster) answerOn(mux *http.ServeMux) {
 				region.Meta.Id, region.Meta.StartKey, region.Meta.EndKey, region.Leader.GetId())
 		}
 	})
-	mux.HandleFunc("/safepoint", func(w http.ResponseWriter, _ *http.Request) {
-		c.gc.mu.Lock()
-		defer c.gc.mu.Unlock()
-		fmt.Fprint(w, c.gc.safe)
-	})
 	mux.HandleFunc("/pd9", func(http.ResponseWriter, *http.Request) {
 		c.gc.mu.Lock()
 		defer c.gc.mu.Unlock()
 		c.gc.asPD9 = true
 	})
-	mux.HandleFunc("/async", func(_ http.ResponseWriter, r *http.Request) { c.asyncKeys.Store(r.FormValue("key"), true) })
 }
 
 // stopLeader ends the store that leads the region, for who comes in at these entrances.
@@ -127,13 +141,16 @@ func ofRegion(do func(id uint64) error) http.HandlerFunc {
 	}
 }
 
-func (s *Server) advance(w http.ResponseWriter, r *http.Request) {
-	numbers, err := readNumbers(r, "ms")
-	if err == nil {
-		err = s.backend.advance(time.Duration(numbers["ms"]) * time.Millisecond)
-	}
-	if err != nil {
-		http.Error(w, err.Error(), http.StatusBadRequest)
+// ofTime does something with the length of time that is asked for.
+func ofTime(do func(context.Context, time.Duration) error) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		numbers, err := readNumbers(r, "ms")
+		if err == nil {
+			err = do(r.Context(), time.Duration(numbers["ms"])*time.Millisecond)
+		}
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
+		}
 	}
 }
 

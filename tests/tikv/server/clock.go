@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"sync"
 	"time"
 )
@@ -38,9 +39,22 @@ func (c *clock) advance(milliseconds int64) {
 	c.ahead += milliseconds
 }
 
-// seconds is PD's own time, by which service safe points expire.
-func (c *clock) seconds() int64 {
+// reset has it give no timestamp below this one. As PD's, it stands still then until its machine has caught up.
+func (c *clock) reset(timestamp uint64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return (time.Now().UnixMilli() + c.ahead) / 1000
+	if timestamp <= timestampAt(c.physical)+uint64(c.logical) {
+		return errors.New("the specified ts " + isFurther)
+	}
+	c.physical, c.logical = int64(timestamp/logicalMax), int64(timestamp%logicalMax)
+	return nil
+}
+
+// timestampAt is the first one of that millisecond.
+func timestampAt(physical int64) uint64 { return uint64(physical) * logicalMax }
+
+// seconds is PD's own time, by which service safe points expire.
+func (c *clock) seconds() int64 {
+	physical, _ := c.take(1)
+	return physical / 1000
 }

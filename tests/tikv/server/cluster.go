@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/pingcap/kvproto/pkg/metapb"
@@ -21,8 +20,6 @@ type cluster struct {
 	stores  []uint64
 	clock   clock
 	gc      safePoints
-	// asyncKeys has the keys whose locks are listed as those of async commits, which are declined here.
-	asyncKeys sync.Map
 }
 
 func newCluster(data string, stores int) (*cluster, error) {
@@ -55,6 +52,24 @@ func (c *cluster) advance(by time.Duration) error {
 	c.clock.advance(by.Milliseconds())
 	return nil
 }
+
+func (c *cluster) reset(_ context.Context, timestamp uint64) error {
+	return c.clock.reset(timestamp)
+}
+
+func (c *cluster) stand(ctx context.Context, length time.Duration) error {
+	now, _ := c.clock.take(1)
+	return c.reset(ctx, timestampAt(now+length.Milliseconds()))
+}
+
+func (c *cluster) safePoint(context.Context) (uint64, error) {
+	c.gc.mu.Lock()
+	defer c.gc.mu.Unlock()
+	return c.gc.safe, nil
+}
+
+// awaitCollection has nothing to wait for: see [pd.UpdateGCSafePoint].
+func (c *cluster) awaitCollection(context.Context) error { return nil }
 
 func (c *cluster) close() {}
 

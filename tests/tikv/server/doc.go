@@ -12,4 +12,5 @@
 //
 // With [Options.InFrontOf] it stores nothing and passes all calls on to a real cluster, so that the same faults can be
 // ordered there: see front.go. Regions are split for real then; PD's clock is waited for, and its safe points are out of reach.
+// With [Options.RealPD] it starts that cluster itself, and so can do these too: see private.go.
 package server

@@ -50,7 +50,7 @@ func (s *Server) serveEntrance(pdAddress string) (*entrance, error) {
 	g := s.newGRPC()
 	pdpb.RegisterPDServer(g, s.backend.pdServer(e))
 	keyspacepb.RegisterKeyspaceServer(g, &keyspacepb.UnimplementedKeyspaceServer{})
-	s.run(func() error { return g.Serve(listener) })
+	s.servePD(listener, g)
 	return e, nil
 }
 

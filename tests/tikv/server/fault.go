@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pingcap/kvproto/pkg/errorpb"
+	"github.com/pingcap/kvproto/pkg/kvrpcpb"
 	"github.com/pingcap/kvproto/pkg/pdpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -64,6 +65,8 @@ type faults struct {
 	silenced atomic.Int64
 	// removed has the ids of the stores that PD does not know any more.
 	removed sync.Map
+	// async has the keys whose locks are listed as those of async commits, which no test can make.
+	async sync.Map
 }
 
 func (f *faults) add(rule fault) error {
@@ -132,7 +135,9 @@ func (f *faults) intercept(
 	method := path.Base(info.FullMethod)
 	rule, met := f.meet(method, request)
 	if !met {
-		return handle(ctx, request)
+		response, err = handle(ctx, request)
+		f.markAsync(response)
+		return response, err
 	}
 	switch rule.Kind {
 	case noRegion:
@@ -155,6 +160,15 @@ func (f *faults) intercept(
 		return nil, ctx.Err()
 	}
 	return withRegionError(info.Server, method, regionError(rule))
+}
+
+func (f *faults) markAsync(response any) {
+	listed, _ := response.(*kvrpcpb.ScanLockResponse)
+	for _, lock := range listed.GetLocks() {
+		if _, marked := f.async.Load(string(lock.Key)); marked {
+			lock.UseAsyncCommit = true
+		}
+	}
 }
 
 func regionError(rule fault) *errorpb.Error {

@@ -3,7 +3,9 @@ package server
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
+	"net/http"
 	"sync"
 	"time"
 
@@ -52,10 +54,18 @@ func (f *front) pdServer(at *entrance) pdpb.PDServer { return &frontPD{front: f,
 // advance waits: timestamps of the future would stay in the cluster, and harm its other users.
 func (f *front) advance(by time.Duration) error {
 	if by > upstreamTime {
-		return fmt.Errorf("the clock of a real PD cannot be moved, and %v is too long to wait for", by)
+		return fmt.Errorf("the clock of a PD that others use is not moved, and %v is too long to wait for", by)
 	}
 	time.Sleep(by)
 	return nil
+}
+
+func (f *front) reset(ctx context.Context, timestamp uint64) error {
+	request, err := json.Marshal(resetRequest{Timestamp: timestamp})
+	if err == nil {
+		_, err = askHTTP(ctx, http.MethodPost, "http://"+f.real.toPD.Target()+resetPath, request)
+	}
+	return err
 }
 
 func (f *front) close() { f.real.close() }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -93,5 +94,22 @@ func TestAFrontWaitsForTheClockOrSaysThatItDoesNot(t *testing.T) {
 	must(t, response.Body.Close())
 	if response.StatusCode != http.StatusBadRequest {
 		t.Errorf("an hour is answered with %s", response.Status)
+	}
+}
+
+func TestAClockThatStandsMovesWhenPDIsToldToAndNeverBack(t *testing.T) {
+	real, front := startFront(t, 1)
+	real.admin("/stand?ms=3600000")
+	stands := int64(real.now() / logicalMax)
+	front.admin("/advance?ms=5")
+	for _, step := range []struct{ to, expected int64 }{{-1000, 0}, {250, 250}, {100, 250}} {
+		request := fmt.Appendf(nil, `{"tso":"%d"}`, timestampAt(stands+step.to))
+		_, err := askHTTP(front.ctx, http.MethodPost, "http://"+front.server.PDAddr+resetPath, request)
+		if refused := err != nil && strings.Contains(err.Error(), isFurther); refused != (step.to < step.expected) {
+			t.Errorf("told to be %d ms further: %v", step.to, err)
+		}
+		if moved := int64(real.now()/logicalMax) - stands; moved != step.expected {
+			t.Errorf("told to be %d ms further, it is %d", step.to, moved)
+		}
 	}
 }

@@ -74,7 +74,6 @@ func (s *store) KvScanLock(ctx context.Context, r *kvrpcpb.ScanLockRequest) (*kv
 	}
 	for _, lock := range locks {
 		lock.LockTtl = s.cluster.timeToLive(lock.Key)
-		_, lock.UseAsyncCommit = s.cluster.asyncKeys.Load(string(lock.Key))
 	}
 	return &kvrpcpb.ScanLockResponse{Locks: locks}, nil
 }

@@ -42,9 +42,11 @@ type Options struct {
 	// InFrontOf is the address of a member of a real cluster's PD, in the clear. Calls are passed on to that cluster, and nothing
 	// is stored here.
 	InFrontOf string
+	// RealPD and RealTikv are the paths of the real programs. Calls are passed on to a new cluster of them, with its files in Data.
+	RealPD, RealTikv string
 }
 
-// backend carries out the calls that no fault has stopped: a [cluster] or a [front].
+// backend carries out the calls that no fault has stopped: a [cluster], a [front] or a [private] one.
 type backend interface {
 	// storeServers answer as the stores, by ids that an [entrance] knows them by.
 	storeServers() map[uint64]tikvpb.TikvServer
@@ -60,7 +62,21 @@ type backend interface {
 	transfer(region uint64) error
 	// advance returns when PD's clock is so much further.
 	advance(by time.Duration) error
+	// reset has PD give no timestamp below this one any more.
+	reset(ctx context.Context, timestamp uint64) error
 	close()
+}
+
+// exclusive is a [backend] without other users, whom these would harm or who would spoil them.
+type exclusive interface {
+	// stand puts PD's clock ahead of its machine's by this length, so that it stands still for as long.
+	stand(ctx context.Context, length time.Duration) error
+	// safePoint is the timestamp below which old versions may be forgotten.
+	safePoint(ctx context.Context) (uint64, error)
+	// awaitCollection returns when they are.
+	awaitCollection(ctx context.Context) error
+	// answerOn adds its own requests to the side door.
+	answerOn(mux *http.ServeMux)
 }
 
 // Server is a running cluster.
@@ -77,7 +93,7 @@ type Server struct {
 
 	tls     *tls.Config
 	grpc    []*grpc.Server
-	admin   *http.Server
+	http    []*http.Server
 	serving sync.WaitGroup
 	failed  chan error
 }
@@ -105,7 +121,12 @@ func Start(options Options) (*Server, error) {
 }
 
 func newBackend(options Options) (backend, error) {
+	isPrivate := options.RealPD != "" || options.RealTikv != ""
 	switch {
+	case isPrivate && options.InFrontOf != "":
+		return nil, errors.New("calls go to a cluster that is there or to a new one, not to both")
+	case isPrivate:
+		return newPrivate(options)
 	case options.InFrontOf == "":
 		return newCluster(options.Data, options.Stores)
 	case options.Data != "":
@@ -138,8 +159,8 @@ func (s *Server) Close() {
 	for _, g := range s.grpc {
 		g.Stop()
 	}
-	if s.admin != nil {
-		_ = s.admin.Close()
+	for _, h := range s.http {
+		_ = h.Close()
 	}
 	s.serving.Wait()
 	s.backend.close()
@@ -151,13 +172,9 @@ func (s *Server) serveAdmin(address string) error {
 		return fmt.Errorf("admin: %w", err)
 	}
 	s.AdminAddr = listener.Addr().String()
-	s.admin = &http.Server{Handler: s.sideDoor()}
-	s.run(func() error {
-		if err := s.admin.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			return err
-		}
-		return nil
-	})
+	admin := &http.Server{Handler: s.sideDoor()}
+	s.http = append(s.http, admin)
+	s.run(func() error { return unlessClosed(admin.Serve(listener)) })
 	return nil
 }
 

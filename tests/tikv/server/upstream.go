@@ -1,8 +1,12 @@
 package server
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"fmt"
+	"io"
+	"net/http"
 	"strings"
 	"sync"
 	"time"
@@ -59,6 +63,24 @@ func connectInTheClear(address string) (*grpc.ClientConn, error) {
 	return grpc.NewClient(strings.TrimPrefix(address, "http://"),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(receivedBytesMax)))
+}
+
+// askHTTP returns the body of the answer, if that is a success.
+func askHTTP(ctx context.Context, method, url string, body []byte) (string, error) {
+	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
+	if err != nil {
+		return "", err
+	}
+	response, err := (&http.Client{Timeout: upstreamTime}).Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = response.Body.Close() }()
+	answer, err := io.ReadAll(response.Body)
+	if err == nil && response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s: %s: %s", url, response.Status, answer)
+	}
+	return string(answer), err
 }
 
 // about is the question to PD for the region of a key.

@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 
 use base::{Random, SystemRandom};
+use tempfile::TempDir;
 
 use crate::clients::http;
 
@@ -22,6 +23,8 @@ pub struct Cluster {
 struct Server {
     child: Child,
     _tie: ChildStdin,
+    /// Those of a real cluster that it has started.
+    _files: Option<TempDir>,
 }
 
 impl Cluster {
@@ -49,11 +52,34 @@ impl Cluster {
 
     /// The same, with these flags of `tikv-server`, which stands in front of a real one.
     pub fn start_with(flags: &[&str], prefix: String) -> Cluster {
+        Cluster::spawn(flags, prefix, None)
+    }
+
+    /// The same, with a clock, a safe point and an id that are the test's alone. In place of a real one that is a new one of the same
+    /// programs; `None` where these are not named: then the test says so, and has nothing to do.
+    pub fn of_its_own(flags: &[&str]) -> Option<Cluster> {
+        if real_pd().is_none() {
+            return Some(Cluster::start_with(flags, unique_prefix()));
+        }
+        if let [Ok(pd), Ok(tikv)] = ["ORLOP_TEST_PD_BIN", "ORLOP_TEST_TIKV_BIN"].map(std::env::var) {
+            let flags = [flags, &["--real-pd", &pd, "--real-tikv", &tikv]].concat();
+            return Some(Cluster::spawn(&flags, unique_prefix(), Some(TempDir::new().unwrap())));
+        }
+        let test = std::thread::current().name().unwrap_or_default().to_owned();
+        // Not by `println!`, of which nothing is shown when the test passes.
+        let said = format!("{test} needs a cluster of its own: not run without ORLOP_TEST_PD_BIN and ORLOP_TEST_TIKV_BIN\n");
+        std::io::stdout().write_all(said.as_bytes()).unwrap();
+        None
+    }
+
+    fn spawn(flags: &[&str], prefix: String, files: Option<TempDir>) -> Cluster {
         let program = std::env::var_os("ORLOP_TIKV_SERVER")
             .expect("ORLOP_TIKV_SERVER names the program: run `cargo xtask test --only unit`");
         let mut command = Command::new(program);
         command.arg("--tied").args(flags);
-        if let Some(pd) = real_pd() {
+        if let Some(files) = &files {
+            command.arg("--data").arg(files.path());
+        } else if let Some(pd) = real_pd() {
             // Borders around its keys: the ids of its regions would change when other tests split theirs.
             let behind = format!("{}0", prefix.trim_end_matches('/'));
             command.arg(format!("--in-front-of={pd}")).arg(format!("--split={behind},{prefix}"));
@@ -67,20 +93,8 @@ impl Cluster {
             let (_, rest) = line.split_once(&format!("\"{name}\":\"")).expect("it says where it is");
             rest.split_once('"').unwrap().0.to_owned()
         };
-        let server = Some(Server { child, _tie: tie });
+        let server = Some(Server { child, _tie: tie, _files: files });
         Cluster { pd: address("pd"), admin: Some(address("admin")), prefix, _server: server }
-    }
-
-    /// Whether a test cannot run, because it `needs` what a real cluster does not offer. It says so then.
-    pub fn rules_out(needs: &str) -> bool {
-        let is_real = real_pd().is_some();
-        if is_real {
-            let test = std::thread::current().name().unwrap_or_default().to_owned();
-            // Not by `println!`, of which nothing is shown when the test passes.
-            let said = format!("{test} needs {needs}: not run on ORLOP_TEST_PD\n");
-            std::io::stdout().write_all(said.as_bytes()).unwrap();
-        }
-        is_real
     }
 
     /// The same cluster and keys under other addresses, at which `/cut` takes a store away.

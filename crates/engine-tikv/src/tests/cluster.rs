@@ -10,6 +10,7 @@ use std::time::Duration;
 use base::{Clock, Random, SystemClock, SystemRandom};
 use bytes::Bytes;
 use engine::{Batch, Engine};
+use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -33,6 +34,10 @@ struct Server {
     child: Child,
     _tie: ChildStdin,
     admin: String,
+    /// Whether the cluster is a real one with other users.
+    is_shared: bool,
+    /// The files of a real one that it has started.
+    _files: Option<TempDir>,
 }
 
 impl Cluster {
@@ -44,32 +49,39 @@ impl Cluster {
 
     /// The cluster to test against, whose faults can be chosen.
     pub(super) fn with_faults() -> Cluster {
-        Cluster::start_with(&[])
+        Cluster::start_with(&[], None)
     }
 
     /// The same for clients with the certificates that it writes into `dir`.
     pub(super) fn with_tls(dir: &Path) -> Cluster {
-        Cluster::start_with(&["--tls".as_ref(), dir.as_os_str()])
+        Cluster::start_with(&["--tls".as_ref(), dir.as_os_str()], None)
     }
 
-    /// One whose clock and safe points are the test's alone. `None` on a real one: then the test says so, and has nothing to do.
+    /// One whose clock and safe points are the test's alone. In place of a real one that is a new one of the same programs; `None`
+    /// where these are not named: then the test says so, and has nothing to do.
     pub(super) fn with_own_clock() -> Option<Cluster> {
         if real_pd().is_none() {
             return Some(Cluster::with_faults());
         }
+        if let [Some(pd), Some(tikv)] = ["ORLOP_TEST_PD_BIN", "ORLOP_TEST_TIKV_BIN"].map(std::env::var_os) {
+            let arguments = ["--real-pd".as_ref(), &*pd, "--real-tikv".as_ref(), &*tikv];
+            return Some(Cluster::start_with(&arguments, Some(TempDir::new().expect("a directory"))));
+        }
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         // Not by `println!`, of which nothing is shown when the test passes.
-        let said = format!("{test} moves PD's clock: not run on ORLOP_TEST_PD\n");
+        let said = format!("{test} moves PD's clock: not run without ORLOP_TEST_PD_BIN and ORLOP_TEST_TIKV_BIN\n");
         std::io::stdout().write_all(said.as_bytes()).expect("an output");
         None
     }
 
-    fn start_with(arguments: &[&OsStr]) -> Cluster {
+    fn start_with(arguments: &[&OsStr], files: Option<TempDir>) -> Cluster {
         let name = format!("orlop-test/{:032x}", SystemRandom.next_u128());
         let program = std::env::var_os("ORLOP_TIKV_SERVER")
             .expect("ORLOP_TIKV_SERVER names the program: run `cargo xtask test --only unit`");
         let mut command = Command::new(program);
-        if let Some(pd) = real_pd() {
+        if let Some(files) = &files {
+            command.arg("--data").arg(files.path()).arg(format!("--split={name}/"));
+        } else if let Some(pd) = real_pd() {
             // Borders around its keys: the ids of its regions would change when other tests split theirs.
             command.arg(format!("--in-front-of={pd}")).arg(format!("--split={name}0,{name}/"));
         }
@@ -85,7 +97,8 @@ impl Cluster {
         BufReader::new(child.stdout.take().expect("a pipe")).read_line(&mut line).expect("its addresses");
         let addresses: serde_json::Value = serde_json::from_str(&line).expect("a line of JSON");
         let address = |name: &str| addresses[name].as_str().expect("an address").to_owned();
-        let server = Server { child, _tie: tie, admin: address("admin") };
+        let is_shared = real_pd().is_some() && files.is_none();
+        let server = Server { child, _tie: tie, admin: address("admin"), is_shared, _files: files };
         Cluster { pd: address("pd"), prefix: format!("{name}/"), server }
     }
 
@@ -94,8 +107,8 @@ impl Cluster {
     }
 
     pub(super) fn config(&self) -> Config {
-        // A real cluster may be there for others, who need their old versions.
-        let collecting = if real_pd().is_none() { Collecting::Here } else { Collecting::Elsewhere };
+        // Other users need their old versions.
+        let collecting = if self.server.is_shared { Collecting::Elsewhere } else { Collecting::Here };
         Config { service: self.prefix.clone(), collecting, ..Config::new(vec![self.pd.clone()]) }
     }
 

@@ -74,9 +74,11 @@ async fn versions_older_than_the_lifetime_go_and_no_others() {
     cluster.admin("/advance?ms=60000").await;
     engine.commit(put(&cluster, "a", "third")).await.unwrap();
     engine.reclaim().await.unwrap();
+    cluster.admin("/collected").await;
     assert_eq!(shared.read_key(&at_first, &cluster.key("a")).await, Ok(Some("first".into())), "60 s old");
     cluster.admin("/advance?ms=60000").await;
     engine.reclaim().await.unwrap();
+    cluster.admin("/collected").await;
     assert_eq!(shared.read_key(&at_first, &cluster.key("a")).await, Ok(None), "this is what R8 is about");
     assert_eq!(
         shared.read_key(&at_second, &cluster.key("a")).await,
@@ -101,6 +103,7 @@ async fn a_committed_record_survives_that_its_slot_is_forgotten() {
     engine.commit(trim).await.unwrap();
     cluster.admin("/advance?ms=120000").await;
     engine.reclaim().await.unwrap();
+    cluster.admin("/collected").await;
     assert_eq!(values(&engine, &[&slot, &record]).await, [None, Some("1".into())]);
 }
 

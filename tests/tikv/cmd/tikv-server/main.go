@@ -28,6 +28,8 @@ func main() {
 	flag.StringVar(&options.Data, "data", "", "a directory that keeps the records; none: memory")
 	flag.StringVar(&options.TLS, "tls", "", "a directory that gets the files for TLS, which is then needed; none: no TLS")
 	flag.StringVar(&options.InFrontOf, "in-front-of", "", "the PD of a real cluster that gets all calls, as host:port")
+	flag.StringVar(&options.RealPD, "real-pd", "", "the real pd-server: with --real-tikv and --data, a new cluster gets all calls")
+	flag.StringVar(&options.RealTikv, "real-tikv", "", "the real tikv-server")
 	split := flag.String("split", "", "keys that regions begin at, separated by commas")
 	tied := flag.Bool("tied", false, "end when standard input closes")
 	help := flag.Bool("explain", false, "print the side door's requests")
