@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::config::{Collecting, Config};
-use crate::limits::{READ_TIME_MAX, REQUEST_TIME_MAX};
+use crate::limits::{READ_TIME_MAX, REQUEST_TIME_MAX, SAFE_AGE_MAX};
 use crate::pd::Pd;
 use crate::shared::{Shared, age, earlier, numbered};
 
@@ -63,11 +63,15 @@ impl Shared {
         Ok(least.safe_point)
     }
 
-    /// What a command does before it believes what it has read: it says again that it needs old versions. If that comes too
-    /// late, it is known afterwards which may be missing.
-    pub(crate) async fn hold_for_longer(&self, now: &Timestamp) -> Result<(), ReadError> {
-        let held_at = numbered(self.held_at.load(Ordering::Acquire));
-        if !self.config.releases_service || age(&held_at, now) < COMMAND_SAYS_AGAIN_AFTER {
+    /// Says again that old versions are needed, before what was read of the time `at` is believed. If that comes too late, it is known
+    /// afterwards which may be missing.
+    pub(crate) async fn hold_for_longer(&self, at: &Timestamp, now: &Timestamp) -> Result<(), ReadError> {
+        let is_kept = match self.config.releases_service {
+            true => age(&numbered(self.held_at.load(Ordering::Acquire)), now) < COMMAND_SAYS_AGAIN_AFTER,
+            // What a server has said may be replaced by another server of the store at any time, and runs out while none leads.
+            false => age(at, now) <= SAFE_AGE_MAX,
+        };
+        if is_kept {
             return Ok(());
         }
         let mut tries = self.tries(READ_TIME_MAX);

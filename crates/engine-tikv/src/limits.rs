@@ -81,6 +81,8 @@ pub(crate) const REGION_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The shortest time for which old versions may be kept: a list of a large cluster takes seconds.
 pub(crate) const GC_LIFETIME_MIN: Duration = Duration::from_secs(60);
+/// What is no older than this by PD's clock has not been collected, whatever lifetime the collector has: half of [`GC_LIFETIME_MIN`].
+pub(crate) const SAFE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// So many reads go on whose callers have given up: one is enough to find out that a store is silent.
 pub(crate) const GIVEN_UP_READS_MAX: usize = 1;

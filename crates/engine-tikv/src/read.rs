@@ -56,7 +56,7 @@ impl Shared {
     /// machine's may have stood still with the machine.
     pub(crate) async fn check_age(&self, at: &Timestamp) -> Result<(), ReadError> {
         let now = self.timestamp().await.map_err(ReadError::Unavailable)?;
-        self.hold_for_longer(&now).await?;
+        self.hold_for_longer(at, &now).await?;
         let (age, age_max) = (age(at, &now), self.config.gc_lifetime / 2);
         if age > age_max && !is_planted(PlantedBug::SnapshotOfAnyAge) {
             let reason = format!("the snapshot is {age:?} old, and can be read for {age_max:?}");

@@ -26,8 +26,10 @@ use self::routes::{Route, Routes};
 use crate::error::{busy, is_entry_too_large, text};
 use crate::limits::{
     COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, PART_BYTES_MAX, PARTS_AT_ONCE_MAX,
+    SAFE_AGE_MAX,
 };
 use crate::pd::Pd;
+use crate::shared::age;
 
 /// For how long the locks of a transaction of 1 MiB live. It grows with the root of the size, as in client-go (`ttlFactor`).
 const LOCK_TIME_OF_A_MIB: Duration = Duration::from_secs(6);
@@ -125,7 +127,7 @@ impl Transaction {
             ..PrewriteRequest::default()
         };
         self.sender.carry_out(&prewrite, &self.mutations).await?;
-        let commit_version = self.sender.client.current_timestamp().await?.version();
+        let commit_version = self.commit_version().await?;
         let commit = CommitRequest { start_version, commit_version, ..CommitRequest::default() };
         let keys = self.mutations.iter().map(Mutation::without_value);
         let (primary, secondaries): (Vec<_>, Vec<_>) =
@@ -133,6 +135,20 @@ impl Transaction {
         let left = self.commit_primary(&commit, &primary, secondaries).await?;
         self.commit_behind(commit, left);
         Ok(())
+    }
+
+    /// The timestamp to commit at, once all keys were locked; unless that took so long that some may not be any more.
+    ///
+    /// Whoever takes a lock away rolls the primary key back first, which keeps that from being locked later. But TiKV forgets a
+    /// rollback with the old versions, and then lets one that has slept lock and commit the rest.
+    async fn commit_version(&self) -> Result<u64, Error> {
+        let now = self.sender.client.current_timestamp().await?;
+        match age(self.start(), &now) {
+            took if took > SAFE_AGE_MAX => {
+                Err(Error::StringError(format!("locking its keys took {took:?} by PD's clock")))
+            }
+            _ => Ok(now.version()),
+        }
     }
 
     /// Decides the transaction, and answers the secondary keys that are not known to be committed with that.

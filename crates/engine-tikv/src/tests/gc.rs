@@ -1,11 +1,13 @@
 //! Forgetting old versions.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Batch, Direction, Engine, KeySpan, ReadError, Scan};
 use tikv_client::TimestampExt;
 
-use super::cluster::{Cluster, batch_of, values};
+use super::cluster::{Cluster, PacedClock, batch_of, values};
 use crate::{Collecting, Config, service_of};
 
 const LIFETIME: Duration = Duration::from_secs(100);
@@ -107,6 +109,44 @@ async fn a_committed_record_survives_that_its_slot_is_forgotten() {
     assert_eq!(values(&engine, &[&slot, &record]).await, [None, Some("1".into())]);
 }
 
+/// Whoever collects takes the record's lock away, and TiKV forgets that the transaction was rolled back: it lets the slot be locked.
+#[tokio::test(flavor = "multi_thread")]
+async fn who_slept_over_a_collection_between_two_locks_does_not_commit_half_a_batch() {
+    let Some(cluster) = Cluster::with_own_clock() else { return };
+    let (slot, record) = (cluster.key("a-slot"), cluster.key("m-record"));
+    cluster.split(&record).await;
+    let sleeper =
+        cluster.connect_with(Config { clock: Arc::new(PacedClock::Slow), ..config(&cluster) }).await;
+    cluster.inject("KvPrewrite", "refuse", &slot, 1_000).await;
+    let mut commit = pin!(sleeper.commit(batch_of(&slot, &[(&record, "1")])));
+    tokio::select! {
+        outcome = &mut commit => panic!("{outcome:?}"),
+        () = async { while cluster.calls("KvPrewrite").await < 3 {} } => {}
+    }
+    cluster.admin("/advance?ms=120000").await;
+    cluster.connect_with(config(&cluster)).await.reclaim().await.unwrap();
+    cluster.admin("/collected").await;
+    cluster.admin("/clear").await;
+    assert_eq!(commit.await, Ok(()));
+    assert_eq!(values(&sleeper, &[&slot, &record]).await, [Some("slot".into()), Some("1".into())]);
+}
+
+/// All servers of a store are one service to PD, which keeps what was said last.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_read_fails_instead_of_missing_keys_when_a_server_with_a_shorter_lifetime_has_collected() {
+    let Some(cluster) = Cluster::with_own_clock() else { return };
+    let engine = cluster.connect_with(Config { gc_lifetime: LIFETIME * 10, ..config(&cluster) }).await;
+    engine.commit(put(&cluster, "a", "old")).await.unwrap();
+    let snapshot = engine.snapshot().await.unwrap();
+    engine.commit(put(&cluster, "a", "new")).await.unwrap();
+    cluster.admin("/advance?ms=120000").await;
+    assert_eq!(snapshot.get(&cluster.key("a")).await, Ok(Some("old".into())));
+    cluster.connect_with(config(&cluster)).await.reclaim().await.unwrap();
+    cluster.admin("/collected").await;
+    let too_old = ReadError::Unavailable("the snapshot is older than what the cluster has kept".to_owned());
+    assert_eq!(snapshot.get(&cluster.key("a")).await, Err(too_old));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_longer_lifetime_is_no_reason_to_fail() {
     let Some(cluster) = Cluster::with_own_clock() else { return };
@@ -135,7 +175,8 @@ async fn who_would_collect_less_than_another_store_does_not_fail() {
     green.advance_gc(u64::MAX >> 1).await.unwrap();
     let further = blue.advance_gc(u64::MAX >> 1).await.unwrap().safe_point;
     assert!(further > now.version());
-    assert_eq!(green.advance_gc(now.version()).await.unwrap().safe_point, further, "it stays where it is");
+    green.advance_gc(now.version()).await.unwrap();
+    assert_eq!(cluster.admin("/safepoint").await, further.to_string(), "it stays where it is");
     for _ in 0..50 {
         // The one that asked for its time first may come last.
         let (one, other) = tokio::join!(blue.advance_gc(u64::MAX >> 1), green.advance_gc(u64::MAX >> 1));
