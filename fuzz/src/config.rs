@@ -128,6 +128,7 @@ fn written(config: &Config) -> Vec<OsString> {
         ("tikv-gc-lifetime", format!("{}ns", tikv.gc_lifetime.as_nanos())),
         ("leader-lease", format!("{}ns", config.leader_lease.as_nanos())),
         ("tikv-gc", if tikv.advances_gc { "advance" } else { "hold" }.to_owned()),
+        ("pd-clock", if tikv.advances_clock { "advance" } else { "wait" }.to_owned()),
         ("key-prefix", prefix),
         ("initial-partition-splits", splits.unwrap_or_default()),
         ("partition-owners", if config.spreads_partitions { "all" } else { "leader" }.to_owned()),

@@ -7,6 +7,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 )
 
 const (
@@ -75,6 +76,26 @@ func StartTikvWithFaults(t testing.TB) *Tikv {
 		return false
 	})
 	return tikv
+}
+
+// StartTikvOfItsOwn is [StartTikv] for who would harm the other users of a real cluster: in its place comes [StartTikvCluster].
+func StartTikvOfItsOwn(t testing.TB) *Tikv {
+	t.Helper()
+	if os.Getenv(RealPD) != "" {
+		return StartTikvCluster(t).Tikv
+	}
+	return StartTikv(t)
+}
+
+// StopClock puts PD's clock so far ahead of its machine's, and so has it stand still for as long.
+func (tikv *Tikv) StopClock(t testing.TB, length time.Duration) {
+	t.Helper()
+	const logicalBits = 18
+	request := map[string]any{"tso": fmt.Sprint(time.Now().Add(length).UnixMilli() << logicalBits)}
+	member, _, _ := strings.Cut(tikv.PD, ",")
+	if err := askJSON("http://"+member+"/pd/api/v1/admin/reset-ts", request, nil); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // On makes a server keep its data in a TiKV cluster, under a name of its own among those that do. The others reach it at

@@ -165,6 +165,17 @@ func jumpTheClock(r *run) {
 	}
 }
 
+// stopTheClock has PD's clock stand still for the rest of the test, and the leader sleep or die: its lease has to end all the same.
+func stopTheClock(r *run) {
+	r.fleet.tikv.StopClock(r.T, time.Hour)
+	stopTheLeader(0)(r)
+	r.fleet.awaitSpread()
+	leader, _ := r.fleet.leader()
+	leader.Kill9()
+	r.awaitWrites("the fleet's leader was killed while PD's clock stood still")
+	leader.Restart()
+}
+
 // jumpAClock puts the clock of one server ahead, by more than a lease and by an hour: all that it waits for is late at once.
 func jumpAClock(ofLeader bool) func(*run) {
 	return func(r *run) {

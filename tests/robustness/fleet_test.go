@@ -40,6 +40,15 @@ func TestTheClocksOfAFleetJumpAndStandStill(t *testing.T) {
 	})
 }
 
+func TestAFleetWhosePDsClockStandsStill(t *testing.T) {
+	play(t, scenario{
+		traffic:    traffic.Kubernetes,
+		fleetOn:    harness.StartTikvOfItsOwn(t),
+		strike:     inTurn(stopTheClock),
+		strikesMin: 1,
+	})
+}
+
 func TestAFleetThatIsCutApart(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.KubernetesCreateDelete,

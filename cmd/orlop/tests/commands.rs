@@ -56,7 +56,7 @@ fn completed(words: &[&str]) -> Vec<String> {
 #[test]
 fn bash_completes_commands_flags_and_values() {
     assert_eq!(completed(&["orlop", "imp"]), ["import"]);
-    assert_eq!(completed(&["orlop", "--pd"]), ["--pd-endpoints"]);
+    assert_eq!(completed(&["orlop", "--pd"]), ["--pd-endpoints", "--pd-clock"]);
     assert_eq!(completed(&["orlop", "serve", "--adv"]), ["--advertise-client-urls", "--advertise-peer-urls"]);
     assert_eq!(completed(&["orlop", "completions", "po"]), ["powershell"]);
 }

@@ -8,6 +8,7 @@
 mod authority;
 mod clients;
 mod cluster;
+mod members;
 mod program;
 
 use authority::Authority;
@@ -17,6 +18,7 @@ use engine::{Batch, Direction, Engine, KeySpan};
 use engine_tikv::TikvEngine;
 use layout::KeySpace;
 use layout::meta::{FORMAT, Identity};
+use members::{Member, members_with};
 use program::{Program, output, text};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -323,6 +325,36 @@ async fn a_machine_whose_time_is_off_is_told_so_and_loses_nothing_when_pds_clock
     let mut seen = events_until(&mut watch(&channel, "a", first).await, |value| value == "3").await;
     seen.dedup_by(|one, before| one.1 == before.1);
     assert_eq!(seen.iter().map(|(_, value)| value.as_str()).collect::<Vec<_>>(), ["0", "1", "2", "3"]);
+}
+
+/// As when the clock of PD's machine was an hour ahead, and has been set right.
+#[tokio::test]
+async fn while_pds_clock_stands_still_a_dead_leader_is_replaced_once_a_server_may_advance_it() {
+    let Some(cluster) = Cluster::of_its_own(&[]) else { return };
+    cluster.admin("/stand?ms=3600000");
+    let [leader, mut waits] = members_with(&cluster, ["a", "b"], &["--pd-clock=wait"]).await;
+    put(&leader.connect().await, "a", "1").await.unwrap();
+    // It dies within a heartbeat, whose lock does not end either.
+    cluster.admin("/inject?method=KvCommit&kind=stall");
+    while cluster.admin("/unmet") != "0" {
+        pause().await;
+    }
+    leader.program.signal(Signal::KILL);
+    assert!(waits.program.log_line("PD's clock stands still").contains("--pd-clock wait"));
+    assert_eq!(waits.metric("etcd_server_is_leader"), Some(0));
+    assert!(!cluster.admin("/counts").contains("ResetTS"));
+
+    cluster.admin("/inject?method=ResetTS&kind=refuse");
+    let mut advances = Member::start(&cluster, "c");
+    advances.program.log_line("PD's clock cannot be advanced");
+    advances.ready().await;
+    let channel = advances.connect().await;
+    while put(&channel, "b", "2").await.is_err() {
+        pause().await;
+    }
+    assert_eq!(get(&channel, "a").await.as_deref(), Some("1"));
+    cluster.admin("/advance?ms=7200000");
+    advances.program.log_line("PD's clock runs again");
 }
 
 #[test]

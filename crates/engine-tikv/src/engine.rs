@@ -9,6 +9,7 @@ use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, U
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use thiserror::Error;
+use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::config::{Config, ConfigError};
@@ -17,6 +18,7 @@ use crate::limits::{READ_TIME_MAX, TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_M
 use crate::pd::Pd;
 use crate::shared::{Shared, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
+use crate::standstill::{OnStandstill, Watch};
 
 /// The engine on a TiKV cluster. Cheap to share; several may use a cluster at the same time, in one process or many.
 ///
@@ -31,6 +33,8 @@ use crate::snapshot::TikvSnapshot;
 ///   keeps to its prefix.
 pub struct TikvEngine {
     shared: Arc<Shared>,
+    /// What watches PD's clock, and ends with this.
+    watching: JoinSet<()>,
 }
 
 /// Why there is no connection to a cluster.
@@ -61,7 +65,14 @@ impl TikvEngine {
         let shared = Shared::new(config, client, pd);
         let now = shared.timestamp().await.map_err(unreachable)?;
         shared.hold_versions(&now).await.map_err(unreachable)?;
-        Ok(TikvEngine { shared: Arc::new(shared) })
+        Ok(TikvEngine { shared: Arc::new(shared), watching: JoinSet::new() })
+    }
+
+    /// Looks at PD's clock twice a second from now on. When that has stood still for 7 s, the log says so and `remedy` is applied:
+    /// leases and locks end by that clock alone.
+    pub fn watch_clock(mut self, remedy: OnStandstill) -> TikvEngine {
+        self.watching.spawn(Watch::new(self.shared.clone(), remedy).run());
+        self
     }
 
     /// Lets the cluster forget what no snapshot of an allowed age can show: settles every lock below the safe point,

@@ -36,6 +36,7 @@ mod retry;
 mod scan;
 mod shared;
 mod snapshot;
+mod standstill;
 #[cfg(all(test, feature = "cluster-tests"))]
 mod tests;
 mod together;
@@ -45,3 +46,4 @@ mod unreached;
 pub use config::{Collecting, Config, ConfigError, Tls, service_of};
 pub use engine::{ConnectError, TikvEngine};
 pub use gc::Collected;
+pub use standstill::OnStandstill;

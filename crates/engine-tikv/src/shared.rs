@@ -124,6 +124,15 @@ pub(crate) fn earlier(timestamp: &Timestamp, by: Duration) -> Timestamp {
     Timestamp { physical, logical: 0, ..timestamp.clone() }
 }
 
+/// A timestamp `by` later.
+pub(crate) fn later(timestamp: &Timestamp, by: Duration) -> Timestamp {
+    Timestamp {
+        physical: timestamp.physical.saturating_add(milliseconds(by)),
+        logical: 0,
+        ..timestamp.clone()
+    }
+}
+
 /// How much later than `start` the timestamp `now` is, by PD's clock.
 pub(crate) fn age(start: &Timestamp, now: &Timestamp) -> Duration {
     Duration::from_millis(u64::try_from(now.physical - start.physical).unwrap_or(0))

@@ -15,5 +15,6 @@ mod gc;
 mod left_locks;
 mod prefixed;
 mod reads;
+mod standstill;
 mod tls;
 mod without;

@@ -128,6 +128,8 @@ pub struct TikvConfig {
     pub gc_lifetime: Duration,
     /// Whether this process has the cluster forget them.
     pub advances_gc: bool,
+    /// Whether it advances PD's clock when that stands still.
+    pub advances_clock: bool,
 }
 
 impl Config {

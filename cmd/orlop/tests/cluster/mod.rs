@@ -67,7 +67,9 @@ impl Cluster {
         }
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         // Not by `println!`, of which nothing is shown when the test passes.
-        let said = format!("{test} needs a cluster of its own: not run without ORLOP_TEST_PD_BIN and ORLOP_TEST_TIKV_BIN\n");
+        let said = format!(
+            "{test} needs a cluster of its own: not run without ORLOP_TEST_PD_BIN and ORLOP_TEST_TIKV_BIN\n"
+        );
         std::io::stdout().write_all(said.as_bytes()).unwrap();
         None
     }

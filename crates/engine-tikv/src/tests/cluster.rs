@@ -69,7 +69,8 @@ impl Cluster {
         }
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         // Not by `println!`, of which nothing is shown when the test passes.
-        let said = format!("{test} moves PD's clock: not run without ORLOP_TEST_PD_BIN and ORLOP_TEST_TIKV_BIN\n");
+        let said =
+            format!("{test} moves PD's clock: not run without ORLOP_TEST_PD_BIN and ORLOP_TEST_TIKV_BIN\n");
         std::io::stdout().write_all(said.as_bytes()).expect("an output");
         None
     }

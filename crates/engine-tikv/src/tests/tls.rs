@@ -23,6 +23,9 @@ async fn everything_goes_over_tls_when_there_are_files_for_it() {
     let everything = KeySpan { start: cluster.key(""), end: Some(cluster.key("~")) };
     assert_eq!(engine.split_points(everything, 4).await, Ok(Vec::new()));
     engine.reclaim().await.unwrap();
+    // To where it has long been: the cluster may have other users.
+    engine.shared().pd.advance_clock(1).await.unwrap();
+    assert_eq!(cluster.calls("ResetTS").await, 1);
 }
 
 /// Renewed files are used by the next connection, by ours to PD as by those of `tikv-client`.

@@ -452,6 +452,19 @@ pub(crate) static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "pd-clock",
+        value: "WHAT",
+        default: "advance",
+        family: Family::Own,
+        summary: "When PD's clock stands still: advance it, or wait",
+        detail: "It stands while the machine of PD's leader is behind what one of PD's machines has been, and no server can take \
+                 the place of one that dies. After 7 s of that, `advance` moves the clock of the whole cluster at half the pace of \
+                 time, until it runs by itself. `wait` only says so in the log.",
+        set: |config, value| {
+            values::choice(value, &PD_CLOCK).map(|advances| config.tikv.advances_clock = advances)
+        },
+    },
+    Setting {
         name: "leader-lease",
         value: "DURATION",
         default: "2s",
@@ -720,6 +733,7 @@ const TLS_VERSIONS: [(&str, TlsVersion); 2] = [("TLS1.2", TlsVersion::Tls12), ("
 
 const PARTITION_OWNERS: [(&str, bool); 2] = [("all", true), ("leader", false)];
 
+const PD_CLOCK: [(&str, bool); 2] = [("advance", true), ("wait", false)];
 const TIKV_GC: [(&str, bool); 2] = [("advance", true), ("hold", false)];
 
 /// The setting with this name.

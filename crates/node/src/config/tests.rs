@@ -163,6 +163,7 @@ fn every_setting_can_be_given_in_all_three_ways() {
         ("tikv-key-file", "/key"),
         ("tikv-gc-lifetime", "30m"),
         ("tikv-gc", "hold"),
+        ("pd-clock", "wait"),
         ("leader-lease", "5s"),
         ("listen-metrics-urls", "http://127.0.0.1:1,http://[::1]:1"),
         ("max-concurrent-streams", "250"),

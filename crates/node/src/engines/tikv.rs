@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::{Clock, Supervisor, TaskKind, time_of_day};
 use engine::{Engine, ReadError};
-use engine_tikv::{Collecting, ConfigError, ConnectError, TikvEngine, Tls};
+use engine_tikv::{Collecting, ConfigError, ConnectError, OnStandstill, TikvEngine, Tls};
 use server::while_waiting;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -31,7 +31,9 @@ pub(super) async fn open(
     let settings = settings(config, world);
     let doors = open_to_clients(listeners);
     let connecting = connect(settings, &*world.clock);
-    Ok(Arc::new(while_waiting(&doors, "TiKV's PD does not answer", connecting).await?))
+    let engine = while_waiting(&doors, "TiKV's PD does not answer", connecting).await?;
+    let remedy = if config.tikv.advances_clock { OnStandstill::Advance } else { OnStandstill::Wait };
+    Ok(Arc::new(engine.watch_clock(remedy)))
 }
 
 /// Tells the cluster regularly what it can forget, from when this process leads the store: one process does.
@@ -54,7 +56,8 @@ pub(super) fn keep_forgetting(
 }
 
 fn settings(config: &Config, world: &World) -> engine_tikv::Config {
-    let TikvConfig { pd_endpoints, ca_file, cert_file, key_file, gc_lifetime, advances_gc } = &config.tikv;
+    let TikvConfig { pd_endpoints, ca_file, cert_file, key_file, gc_lifetime, advances_gc, .. } =
+        &config.tikv;
     let tls = match (ca_file, cert_file, key_file) {
         (Some(ca), Some(cert), Some(key)) => {
             Some(Tls { ca_file: ca.clone(), cert_file: cert.clone(), key_file: key.clone() })
