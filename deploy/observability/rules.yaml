@@ -122,7 +122,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has no space for new data"
-          description: "The disk or the quota is used up. Puts are refused; with the embedded engine reads, deletions and compaction go on. Make
+          description: "The disk or the quota is used up. Puts are refused; reads go on, and so do deletions and compaction while a reserve lasts. Make
             room on the disk, or delete and compact, then disarm the alarm (etcdctl alarm disarm): until then it stays."
       - alert: OrlopQuotaNearlyUsed
         expr: |

@@ -948,6 +948,25 @@ async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_tikv_that_sheds_all_load_takes_heartbeats_and_what_they_wait_for() {
+    let cluster = Cluster::with_faults();
+    let [leader] = members_with(&cluster, ["a"], &[PATIENT]).await;
+    let channel = leader.connect().await;
+    put(&channel, "key", "1").await.unwrap();
+    for method in ["KvPrewrite", "KvCommit"] {
+        cluster.admin(&format!("/inject?method={method}&kind=flowcontrol&count=1000000"));
+    }
+    let lease = LeaseGrantRequest { ttl: 600, id: 0 };
+    LeaseClient::new(channel.clone()).lease_grant(lease).await.unwrap();
+    // Beyond the leader's lease: only a heartbeat lets it answer again.
+    cluster.admin("/advance?ms=30000");
+    while try_get(&channel, "key").await.is_err() {
+        pause().await;
+    }
+    put(&channel, "key", "2").await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_store_on_a_full_tikv_is_still_read() {
     let cluster = Cluster::with_faults();
     let [mut leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;

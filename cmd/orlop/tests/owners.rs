@@ -687,6 +687,34 @@ async fn restart_in_turn(mut members: [Member; 3]) {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn on_an_almost_full_tikv_a_leader_is_replaced_and_the_store_emptied() {
+    let cluster = Cluster::with_faults();
+    let [leader, other, _third] = spread(&cluster).await;
+    let channel = other.connect().await;
+    for key in KEYS {
+        while put(&channel, key, "1").await.is_err() {
+            pause().await;
+        }
+    }
+    cluster.admin("/inject?method=KvPrewrite&kind=almostfull&count=1000000");
+    leader.program.signal(Signal::KILL);
+    while put(&channel, KEYS[0], "2").await.unwrap_err().code() != Code::ResourceExhausted {
+        pause().await;
+    }
+    // It shares its record with heartbeats.
+    while LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await.is_err() {
+        pause().await;
+    }
+    let all = DeleteRangeRequest { key: "/".into(), range_end: "0".into(), prev_kv: false };
+    while KvClient::new(channel.clone()).delete_range(all.clone()).await.is_err() {
+        pause().await;
+    }
+    for key in KEYS {
+        assert_eq!(get(&channel, key).await, None);
+    }
+}
+
 /// There is no space for a takeover.
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_full_tikv_no_partition_is_fetched_from_its_owner() {

@@ -9,7 +9,6 @@ use tracing::{debug, warn};
 use crate::cursor::alone;
 use crate::error::{Refusal, is_about_locks, is_disk_full, is_entry_too_large, refusal, text};
 use crate::limits::{COMMIT_TIME_MAX, SETTLE_TIME_MAX};
-use crate::locks::Primary;
 use crate::retry::Tries;
 use crate::shared::Shared;
 use crate::transaction::{Mutations, Transaction};
@@ -77,7 +76,7 @@ impl Shared {
         let Some(primary) = primary(batch) else { return Outcome::Committed };
         let begun = self.config.clock.now();
         let beginning = self.transactions.begin(self.client.now(), mutations, primary.key());
-        let txn = match tries.run_once(beginning).await {
+        let mut txn = match tries.run_once(beginning).await {
             Ok(Ok(txn)) => txn,
             Ok(Err(error)) => return Outcome::NotApplied(Cause::Other(text(&error))),
             Err(_) => {
@@ -113,17 +112,17 @@ impl Shared {
     /// Finds out what became of a transaction that gave no clear answer. Its commit request, if it was sent, may be on
     /// its way: so nothing is rolled back before the primary key says that it is not committed.
     async fn settle(&self, primary: &Write, txn: &Transaction, cause: Cause) -> Outcome {
+        if !txn.is_commit_sent() {
+            self.roll_back(txn).await;
+            return Outcome::NotApplied(cause);
+        }
         if is_planted(PlantedBug::RollbackAfterCommit) {
             self.roll_back(txn).await;
         }
         let settled = self.settle_primary(primary.key(), txn.start()).await;
         match (settled, primary) {
-            (Ok(Primary::Untouched), _) => {
-                self.roll_back(txn).await;
-                Outcome::NotApplied(cause)
-            }
             // What is there now is there for good, by the contract of `Batch`: so it tells.
-            (Ok(Primary::Final), Write::Insert(key, ours)) => match self.present(key).await {
+            (Ok(()), Write::Insert(key, ours)) => match self.present(key).await {
                 Some(None) => {
                     self.roll_back(txn).await;
                     Outcome::NotApplied(cause)
@@ -137,7 +136,7 @@ impl Shared {
                 None => Outcome::Unknown(format!("{}; its primary key cannot be read", cause.into_text())),
             },
             // Without an insert, the record at the primary key says nothing about this batch.
-            (Ok(Primary::Final), Write::Put(..) | Write::Delete(_)) => Outcome::Unknown(cause.into_text()),
+            (Ok(()), Write::Put(..) | Write::Delete(_)) => Outcome::Unknown(cause.into_text()),
             (Err(reason), _) => {
                 Outcome::Unknown(format!("{}; looking at its primary key: {reason}", cause.into_text()))
             }
@@ -162,6 +161,7 @@ impl Shared {
                 Err(_) => "it took too long".to_owned(),
             };
             if !tries.again().await {
+                self.unreached.note(txn.keys());
                 let transaction = txn.start().version();
                 return warn!(transaction, reason, "a transaction was not rolled back");
             }

@@ -23,8 +23,8 @@ use crate::standstill::{OnStandstill, Watch};
 /// The engine on a TiKV cluster. Cheap to share; several may use a cluster at the same time, in one process or many.
 ///
 /// Beside the contract of [`Engine`]:
-/// - [`CommitError::NoSpace`] is also the answer to a batch of [`engine::BatchClass::Reclaim`]: TiKV has a reserve of
-///   its own, which this client cannot ask for;
+/// - a batch that is not [`engine::BatchClass::Normal`] may use half of TiKV's reserve (`storage.reserve-space`). Beyond that
+///   [`CommitError::NoSpace`] is the answer to it too;
 /// - a value must fit into one entry of TiKV's log (`raftstore.raft-entry-max-size`, 8 MiB unless set), or the batch is
 ///   never taken;
 /// - a commit tries for 10 s and takes some more seconds to find out what became of it; a read tries for 10 s. A request

@@ -29,12 +29,16 @@ pub(crate) const PAUSE_FIRST: Duration = Duration::from_millis(5);
 /// The first pause after TiKV has said that it is busy, and not for how long: a new try at once is one more of what it has too
 /// much of.
 pub(crate) const PAUSE_WHEN_BUSY: Duration = Duration::from_millis(100);
+/// How long a step of a transaction waits for stores that are busy: after that its locks may be taken for those of a dead server.
+pub(crate) const BUSY_TIME_MAX: Duration = LOCK_TIME_MIN;
+/// And for a store that is full, which hands the region to one that is not. Well below a second: after that an owner counts as slow.
+pub(crate) const FULL_TIME_MAX: Duration = Duration::from_millis(600);
 /// The longest pause between two tries, unless TiKV asks for a longer one.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// TiKV takes keys of 4 KiB (storage.max-key-size; 8 KiB in newer versions) in an encoding of its own, which adds an eighth.
 pub(crate) const TIKV_RECORD_KEY_BYTES_MAX: usize = 3600;
-/// A batch begins anew when TiKV is too busy for one of its parts, and all its writes wait for the slowest.
+/// All writes of a batch wait for the slowest of its parts.
 pub(crate) const TIKV_BATCH_BYTES_MAX: usize = 512 << 10;
 /// Keys and values in one request of a transaction, beyond the first. Each becomes one entry of its region's Raft log.
 pub(crate) const PART_BYTES_MAX: usize = 64 << 10;

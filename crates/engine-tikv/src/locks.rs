@@ -13,15 +13,6 @@ use crate::error::{is_txn_not_found, text};
 use crate::limits::{CLEAR_TIME_MAX, CLEAR_WIDTH_MAX, LOCKS_PER_SCAN, READ_TIME_MAX, SETTLE_TIME_MAX};
 use crate::shared::{Shared, age, numbered};
 
-/// What is known for ever about a transaction, after its primary key was settled.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Primary {
-    /// Nothing was ever written at the primary key: the commit request was not sent.
-    Untouched,
-    /// It is committed or rolled back, and will stay so.
-    Final,
-}
-
 impl Shared {
     /// Ends every transaction that holds a lock in `span` and began before now: it is committed if its primary key is,
     /// else rolled back, though its owner may still be alive.
@@ -170,7 +161,7 @@ impl Shared {
     /// Decides for ever what becomes of the transaction that began at `start`: if it is not committed at its primary
     /// key by now, it never will be. To be called when no request of it will be sent any more, except one to commit that
     /// is on its way already.
-    pub(crate) async fn settle_primary(&self, primary: &[u8], start: &Timestamp) -> Result<Primary, String> {
+    pub(crate) async fn settle_primary(&self, primary: &[u8], start: &Timestamp) -> Result<(), String> {
         let mut tries = self.tries(SETTLE_TIME_MAX);
         loop {
             // A time to live of zero has `tikv-client` settle the lock at once, whether it is alive or not.
@@ -184,10 +175,10 @@ impl Shared {
             let client = self.client.now();
             let settling = client.resolve_locks(vec![lock], start.clone(), Backoff::no_backoff());
             let reason = match tries.run(settling).await {
-                Ok(Ok(alive)) if alive.is_empty() => return Ok(Primary::Final),
+                Ok(Ok(alive)) if alive.is_empty() => return Ok(()),
                 Ok(Ok(_)) => "its lock is still alive".to_owned(),
-                // A commit request is only sent when the primary key is locked, and that leaves a trace.
-                Ok(Err(error)) if is_txn_not_found(&error) => return Ok(Primary::Untouched),
+                // Its primary key was locked, and that leaves a trace until old versions are collected: it may have been committed.
+                Ok(Err(error)) if is_txn_not_found(&error) => return Err("TiKV has forgotten it".to_owned()),
                 Ok(Err(error)) => {
                     self.heed(&mut tries, &error).await;
                     text(&error)

@@ -14,6 +14,7 @@ mod conformance;
 mod gc;
 mod left_locks;
 mod prefixed;
+mod pressure;
 mod reads;
 mod standstill;
 mod tls;

@@ -6,24 +6,27 @@
 //! of errors are still those of `tikv-client`.
 
 mod messages;
+mod pauses;
 mod routes;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::Batch;
+use engine::{Batch, BatchClass};
 use futures_util::stream::{self, StreamExt};
-use tikv_client::backoff::DEFAULT_REGION_BACKOFF;
 use tikv_client::{Backoff, Error, ProtoKeyError, Timestamp, TimestampExt, TransactionClient};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use self::messages::{BatchRollbackRequest, CommitRequest, Mutation, PrewriteRequest, Step, mutations_of};
+use self::messages::{
+    BatchRollbackRequest, CommitRequest, Exempt, Mutation, PrewriteRequest, Step, mutations_of,
+};
+use self::pauses::Pauses;
 use self::routes::{Route, Routes};
-use crate::error::{busy, is_entry_too_large, text};
+use crate::error::{is_entry_too_large, text};
 use crate::limits::{
     COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, PART_BYTES_MAX, PARTS_AT_ONCE_MAX,
     SAFE_AGE_MAX,
@@ -33,6 +36,9 @@ use crate::shared::age;
 
 /// For how long the locks of a transaction of 1 MiB live. It grows with the root of the size, as in client-go (`ttlFactor`).
 const LOCK_TIME_OF_A_MIB: Duration = Duration::from_secs(6);
+
+/// Commits and rollbacks are small, and take locks out of everybody's way. That they may use the reserve of a disk TiKV knows itself.
+const UNLOCKING: Exempt = Exempt { from_flow_control: true, from_almost_full: false };
 
 /// What the transactions of an engine have in common. Clones are the same.
 #[derive(Clone)]
@@ -44,12 +50,16 @@ pub(crate) struct Transactions {
 
 /// The writes of a batch as TiKV takes them. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Mutations(Arc<[Mutation]>);
+pub(crate) struct Mutations {
+    /// In the order of their keys, one for each.
+    all: Arc<[Mutation]>,
+    class: BatchClass,
+}
 
 impl Mutations {
     /// An error where the batch inserts a key and writes it once more: no try of that can succeed.
     pub(crate) fn of(batch: &Batch) -> Result<Mutations, String> {
-        mutations_of(&batch.writes).map(|mutations| Mutations(mutations.into()))
+        mutations_of(&batch.writes).map(|all| Mutations { all: all.into(), class: batch.class })
     }
 }
 
@@ -57,8 +67,8 @@ impl Mutations {
 pub(crate) struct Transaction {
     sender: Sender,
     primary: Bytes,
-    /// In the order of their keys, one for each.
-    mutations: Arc<[Mutation]>,
+    mutations: Mutations,
+    is_commit_sent: bool,
 }
 
 /// Sends the steps of one transaction.
@@ -104,7 +114,8 @@ impl Transactions {
         Ok(Transaction {
             sender: Sender { all: self.clone(), client, start },
             primary: primary.clone(),
-            mutations: mutations.0,
+            mutations,
+            is_commit_sent: false,
         })
     }
 }
@@ -115,26 +126,44 @@ impl Transaction {
         &self.sender.start
     }
 
+    pub(crate) fn keys(&self) -> Vec<&[u8]> {
+        self.mutations.all.iter().map(|mutation| mutation.key.as_ref()).collect()
+    }
+
+    /// Whether a request to commit it may have been sent. Nobody else sends one: without it, it is never committed.
+    pub(crate) fn is_commit_sent(&self) -> bool {
+        self.is_commit_sent
+    }
+
     /// `Ok`: the store of the primary key has said that it is committed, after those of all keys had said that they are locked.
     /// After an error it may be committed too. The caller limits the time.
-    pub(crate) async fn commit(&self) -> Result<(), Error> {
-        let start_version = self.start().version();
-        let prewrite = PrewriteRequest {
-            primary_lock: self.primary.clone(),
-            start_version,
-            lock_ttl: lock_time(self.mutations.iter().map(size).sum()).as_millis() as u64,
-            txn_size: self.mutations.len() as u64,
-            ..PrewriteRequest::default()
-        };
-        self.sender.carry_out(&prewrite, &self.mutations).await?;
-        let commit_version = self.commit_version().await?;
+    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
+        self.prewrite().await?;
+        let (start_version, commit_version) = (self.start().version(), self.commit_version().await?);
         let commit = CommitRequest { start_version, commit_version, ..CommitRequest::default() };
-        let keys = self.mutations.iter().map(Mutation::without_value);
+        let keys = self.mutations.all.iter().map(Mutation::without_value);
         let (primary, secondaries): (Vec<_>, Vec<_>) =
             keys.partition(|mutation| mutation.key == self.primary);
+        self.is_commit_sent = true;
         let left = self.commit_primary(&commit, &primary, secondaries).await?;
         self.commit_behind(commit, left);
         Ok(())
+    }
+
+    async fn prewrite(&self) -> Result<(), Error> {
+        let Mutations { all, class } = &self.mutations;
+        let prewrite = PrewriteRequest {
+            primary_lock: self.primary.clone(),
+            start_version: self.start().version(),
+            lock_ttl: lock_time(all.iter().map(size).sum()).as_millis() as u64,
+            txn_size: all.len() as u64,
+            ..PrewriteRequest::default()
+        };
+        let exempt = Exempt {
+            from_flow_control: *class == BatchClass::Urgent,
+            from_almost_full: *class != BatchClass::Normal,
+        };
+        self.sender.carry_out(&prewrite, all, exempt).await
     }
 
     /// The timestamp to commit at, once all keys were locked; unless that took so long that some may not be any more.
@@ -167,7 +196,7 @@ impl Transaction {
             let candidates: Vec<_> = primary.iter().chain(secondaries.iter().skip(first)).collect();
             let part = Part::take(route, &mut candidates.as_slice());
             let neighbours = first..first + part.mutations.len() - primary.len();
-            match self.sender.send(commit, part).await {
+            match self.sender.send(commit, part, Exempt::default()).await {
                 Ok(()) => {
                     secondaries.drain(neighbours);
                     return Ok(secondaries);
@@ -176,7 +205,7 @@ impl Transaction {
                 Err((_, Setback::Passing(_) | Setback::Cleared)) => {}
             }
         }
-        self.sender.carry_out(commit, primary).await.map(|()| secondaries)
+        self.sender.carry_out(commit, primary, UNLOCKING).await.map(|()| secondaries)
     }
 
     /// Nobody waits for it. Locks that stay are committed by whoever meets them.
@@ -188,7 +217,7 @@ impl Transaction {
         let (mut task, sender) = (JoinSet::new(), self.sender.clone());
         task.spawn(async move {
             let _permit = permit;
-            match timeout(COMMIT_TIME_MAX, sender.carry_out(&commit, &secondaries)).await {
+            match timeout(COMMIT_TIME_MAX, sender.carry_out(&commit, &secondaries, UNLOCKING)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => debug!(reason = text(&error), "secondary keys stay locked"),
                 Err(_) => debug!("secondary keys stay locked: committing them took too long"),
@@ -200,19 +229,23 @@ impl Transaction {
     /// Takes its locks away, also those that are still on their way. It must be certain that it is not committed.
     pub(crate) async fn roll_back(&self) -> Result<(), Error> {
         let rollback = BatchRollbackRequest { start_version: self.start().version(), ..Default::default() };
-        self.sender.carry_out(&rollback, &self.mutations).await
+        self.sender.carry_out(&rollback, &self.mutations.all, UNLOCKING).await
     }
 }
 
 impl Sender {
-    /// Sends the step for all these, which are in order, and then again for those that were not answered for: with ten pauses at
-    /// most, of 1.5 s together. Each step may be carried out twice. The error holds those of all parts.
-    async fn carry_out(&self, step: &impl Step, mutations: &[Mutation]) -> Result<(), Error> {
+    /// Sends the step for all these, which are in order, and then again for those that were not answered for, as long as there
+    /// are [`Pauses`]. Each step may be carried out twice. The error holds those of all parts.
+    ///
+    /// It is exempt from flow control only after a pause for that: so it is still slowed down, and TiKV has fewer threads for such requests.
+    async fn carry_out(&self, step: &impl Step, mutations: &[Mutation], exempt: Exempt) -> Result<(), Error> {
         let mut open: Vec<&Mutation> = mutations.iter().collect();
-        let mut backoff = DEFAULT_REGION_BACKOFF;
+        let mut pauses = Pauses::new();
         while !open.is_empty() {
             let (mut errors, mut lasts) = (Vec::new(), false);
-            for (mutations, setback) in self.round(step, std::mem::take(&mut open)).await {
+            let from_flow_control = exempt.from_flow_control && pauses.met_busy_store();
+            let exempt = Exempt { from_flow_control, ..exempt };
+            for (mutations, setback) in self.round(step, std::mem::take(&mut open), exempt).await {
                 open.extend(mutations);
                 lasts |= matches!(setback, Setback::Lasting(_));
                 if let Setback::Passing(error) | Setback::Lasting(error) = setback {
@@ -221,7 +254,7 @@ impl Sender {
             }
             open.sort_unstable_by_key(|mutation| &mutation.key);
             if !errors.is_empty() {
-                match backoff.next_delay_duration() {
+                match pauses.after(&errors) {
                     Some(pause) if !lasts => sleep(pause).await,
                     _ => return Err(joined(errors)),
                 }
@@ -235,11 +268,12 @@ impl Sender {
         &self,
         step: &impl Step,
         mutations: Vec<&'m Mutation>,
+        exempt: Exempt,
     ) -> Vec<(Vec<&'m Mutation>, Setback)> {
         let (mut sends, mut open, mut rest) = (Vec::new(), Vec::new(), mutations.as_slice());
         while let Some(first) = rest.first() {
             match self.all.routes.of(&first.key).await {
-                Ok(route) => sends.push(self.send(step, Part::take(route, &mut rest))),
+                Ok(route) => sends.push(self.send(step, Part::take(route, &mut rest), exempt)),
                 Err(error) => {
                     open.push((rest.to_vec(), Setback::Passing(Error::StringError(error.to_string()))));
                     break;
@@ -253,11 +287,16 @@ impl Sender {
         open
     }
 
-    async fn send<'m>(&self, step: &impl Step, part: Part<'m>) -> Result<(), (Vec<&'m Mutation>, Setback)> {
-        let setback = match self.all.routes.send(&part.route, step, &part.mutations).await {
+    async fn send<'m>(
+        &self,
+        step: &impl Step,
+        part: Part<'m>,
+        exempt: Exempt,
+    ) -> Result<(), (Vec<&'m Mutation>, Setback)> {
+        let setback = match self.all.routes.send(&part.route, step, &part.mutations, exempt).await {
             Ok(objections) if objections.is_empty() => return Ok(()),
             Ok(objections) => self.resolve(objections).await,
-            Err(error) if busy(&error).is_some() || is_entry_too_large(&error) => Setback::Lasting(error),
+            Err(error) if is_entry_too_large(&error) => Setback::Lasting(error),
             Err(error) => Setback::Passing(error),
         };
         Err((part.mutations, setback))

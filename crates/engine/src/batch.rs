@@ -9,7 +9,7 @@ use bytes::Bytes;
 pub struct Batch {
     /// The writes; their order matters only in which insert is the first.
     pub writes: Vec<Write>,
-    /// What the batch is for, which decides what it may still do on a full disk.
+    /// What the batch is for, which decides what it may still do on an engine that is full or busy.
     pub class: BatchClass,
 }
 
@@ -33,6 +33,8 @@ pub enum BatchClass {
     /// Frees space (deletions, compaction) or keeps the store alive (leases): may use the engine's reserve, so
     /// that a full disk can be emptied.
     Reclaim,
+    /// Says who owns a log or leads, or holds up what does: as `Reclaim`, and an engine that sheds load takes it all the same.
+    Urgent,
 }
 
 impl Batch {

@@ -152,9 +152,9 @@ impl LogWriter {
         (Slot(self.next.0 - 1), self.revision)
     }
 
-    /// Commits writes that need no slot and may be lost or done again. `false` when they were not done for certain.
+    /// Commits writes that need no slot and may be lost or done again; the next slot waits for them. `false` when they were not done for certain.
     pub(crate) async fn housekeeping(&self, writes: Vec<Write>) -> bool {
-        let done = self.engine.commit(Batch { writes, class: BatchClass::Reclaim }).await;
+        let done = self.engine.commit(Batch { writes, class: BatchClass::Urgent }).await;
         if let Err(error) = &done {
             warn!(partition = self.partition.0, error = %error, "housekeeping was not done");
         }
@@ -214,7 +214,7 @@ impl LogWriter {
     async fn fill(&mut self) -> Result<bool, AppendError> {
         let filler = self.next_batch();
         let (key, record) = self.record(filler, self.revision, Body::Filler);
-        let batch = Batch { writes: vec![Write::Insert(key, record)], class: BatchClass::Reclaim };
+        let batch = Batch { writes: vec![Write::Insert(key, record)], class: BatchClass::Urgent };
         match self.engine.commit(batch).await {
             Ok(()) => {
                 self.advance(self.revision);

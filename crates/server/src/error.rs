@@ -70,8 +70,8 @@ table! {
         Compacted = OutOfRange "etcdserver: mvcc: required revision has been compacted",
         /// A read or a compaction names a revision that the store has not reached.
         FutureRev = OutOfRange "etcdserver: mvcc: required revision is a future revision",
-        /// A write needs space and there is none. With the embedded engine reads, deletions and compactions go on; on TiKV
-        /// deletions are refused too.
+        /// A write needs space and there is none. Reads, deletions and compactions go on; on TiKV
+        /// the last two only while its reserve lasts.
         NoSpace = ResourceExhausted "etcdserver: mvcc: database space exceeded",
 
         /// A put or a request about a lease names one that does not exist.

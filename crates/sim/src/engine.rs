@@ -117,7 +117,7 @@ impl Disk {
             Fate::Arrives => self.apply(batch).await,
             Fate::Refused => Err(CommitError::Unavailable("simulated".to_owned())),
             // Batches that free space may use what is set aside for them, where something is: on TiKV nothing.
-            Fate::NoSpace if batch.class == engine::BatchClass::Reclaim && self.world.below(2) == 0 => {
+            Fate::NoSpace if batch.class != engine::BatchClass::Normal && self.world.below(2) == 0 => {
                 self.apply(batch).await
             }
             Fate::NoSpace => Err(CommitError::NoSpace("simulated".to_owned())),

@@ -37,10 +37,12 @@ type fault struct {
 // The kinds of faults.
 const (
 	busy           = "busy"           // ServerIsBusy; not executed
+	flowControl    = "flowcontrol"    // as busy, unless the request has high priority
 	notLeader      = "notleader"      // NotLeader, with no leader named; not executed
 	epochNotMatch  = "epoch"          // EpochNotMatch; not executed
 	regionNotFound = "regionnotfound" // RegionNotFound; not executed
 	diskFull       = "diskfull"       // DiskFull; not executed
+	almostFull     = "almostfull"     // as diskfull, unless the request may use the reserve
 	noRegion       = "noregion"       // of GetRegion alone: PD has not heard of one, as after its start
 	refuse         = "refuse"         // not executed, Unavailable
 	lose           = "lose"           // executed, Unavailable
@@ -51,7 +53,14 @@ const (
 
 var kinds = map[string]bool{
 	busy: true, notLeader: true, epochNotMatch: true, regionNotFound: true, diskFull: true,
-	noRegion: true, refuse: true, lose: true, delay: true, hang: true, stall: true,
+	flowControl: true, almostFull: true, noRegion: true, refuse: true, lose: true, delay: true, hang: true, stall: true,
+}
+
+// spares says whether a request is for another region, or one that TiKV lets past this kind of refusal.
+func (f *fault) spares(meant *kvrpcpb.Context) bool {
+	return f.Region != 0 && f.Region != meant.GetRegionId() ||
+		f.Kind == flowControl && meant.GetPriority() == kvrpcpb.CommandPri_High ||
+		f.Kind == almostFull && meant.GetDiskFullOpt() != kvrpcpb.DiskFullOpt_NotAllowedOnFull
 }
 
 // faults are the rules in force, and how often each method was called.
@@ -99,12 +108,12 @@ func (f *faults) unmet() (calls int64) {
 
 // meet counts a call and returns the fault that it meets, if it meets one.
 func (f *faults) meet(method string, request any) (fault, bool) {
-	region := contextOf(request).GetRegionId()
+	meant := contextOf(request)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.counts[method]++
 	for _, rule := range f.rules {
-		if rule.Method != method || rule.Count == 0 || rule.Region != 0 && rule.Region != region {
+		if rule.Method != method || rule.Count == 0 || rule.spares(meant) {
 			continue
 		}
 		if rule.Skip > 0 {
@@ -174,13 +183,13 @@ func (f *faults) markAsync(response any) {
 func regionError(rule fault) *errorpb.Error {
 	e := &errorpb.Error{Message: "injected"}
 	switch rule.Kind {
-	case busy:
+	case busy, flowControl:
 		e.ServerIsBusy = &errorpb.ServerIsBusy{Reason: "injected", BackoffMs: uint64(rule.Milliseconds)}
 	case notLeader:
 		e.NotLeader = &errorpb.NotLeader{}
 	case epochNotMatch:
 		e.EpochNotMatch = &errorpb.EpochNotMatch{}
-	case diskFull:
+	case diskFull, almostFull:
 		e.DiskFull = &errorpb.DiskFull{Reason: "injected"}
 	case regionNotFound:
 		e.RegionNotFound = &errorpb.RegionNotFound{}

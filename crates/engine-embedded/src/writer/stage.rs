@@ -37,7 +37,7 @@ impl Writer {
         let len = FRAME_HEADER_LEN + commit.batch.writes.iter().map(write_len).sum::<usize>();
         let purpose = match commit.batch.class {
             BatchClass::Normal => Purpose::Data,
-            BatchClass::Reclaim => Purpose::Freeing,
+            BatchClass::Reclaim | BatchClass::Urgent => Purpose::Freeing,
         };
         if let Err(error) = self.make_room(len, purpose) {
             let _ = commit.answer.send(Err(error));

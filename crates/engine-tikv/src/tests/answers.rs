@@ -319,8 +319,11 @@ async fn who_connects_while_a_store_is_gone_finds_the_next_leader() {
         }
         cluster.admin(&format!("/transfer?region={region}")).await;
     };
-    let (written, ()) = tokio::join!(engine.commit(batch_of(&key, &[])), elected);
-    assert_eq!(written, Ok(()));
+    // Commits and reads each find their own way; the latter by connecting anew.
+    let absent = [cluster.key("absent")];
+    let (written, read, ()) =
+        tokio::join!(engine.commit(batch_of(&key, &[])), engine.get_many(&absent), elected);
+    assert_eq!((written, read), (Ok(()), Ok(vec![None])));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,32 @@ pub(super) struct Context {
     pub(super) region_epoch: Option<RegionEpoch>,
     #[prost(message, required, tag = "3")]
     pub(super) peer: Peer,
+    #[prost(int32, tag = "6")]
+    pub(super) priority: i32,
+    #[prost(int32, tag = "19")]
+    pub(super) disk_full_opt: i32,
+}
+
+/// Of `CommandPri`.
+const HIGH: i32 = 2;
+/// Of `DiskFullOpt`.
+const ALLOWED_ON_ALMOST_FULL: i32 = 1;
+
+/// Which of a store's refusals a request goes past (ADR 0031).
+#[derive(Clone, Copy, Default)]
+pub(super) struct Exempt {
+    pub(super) from_flow_control: bool,
+    pub(super) from_almost_full: bool,
+}
+
+impl Context {
+    pub(super) fn with(&self, exempt: Exempt) -> Context {
+        Context {
+            priority: if exempt.from_flow_control { HIGH } else { 0 },
+            disk_full_opt: if exempt.from_almost_full { ALLOWED_ON_ALMOST_FULL } else { 0 },
+            ..self.clone()
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -13,7 +13,7 @@ use tonic::codec::{CompressionEncoding, ProstCodec};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
-use super::messages::{Context, Mutation, Response, Step};
+use super::messages::{Context, Exempt, Mutation, Response, Step};
 use crate::limits::{REQUEST_TIME_MAX, STORES_KEPT_MAX};
 use crate::pd::{Located, Pd, PdError, Peer, RegionSpan};
 use crate::region_map::RegionMap;
@@ -48,7 +48,7 @@ impl Routes {
             return Ok(Route { span, context });
         }
         let Located { span, id, epoch, leader } = self.pd.locate(key).await?;
-        let context = Context { region_id: id, region_epoch: epoch, peer: leader };
+        let context = Context { region_id: id, region_epoch: epoch, peer: leader, ..Context::default() };
         self.regions.lock().insert(span.clone(), context.clone());
         Ok(Route { span, context })
     }
@@ -60,11 +60,12 @@ impl Routes {
         route: &Route,
         step: &impl Step,
         mutations: &[&Mutation],
+        exempt: Exempt,
     ) -> Result<Vec<ProtoKeyError>, Error> {
         let id = route.context.peer.store_id;
         let store = self.connection(id);
         let answered = match store.get_or_init(|| self.pd.connect_with_store(id)).await {
-            Ok(channel) => call(channel.clone(), step.of(route.context.clone(), mutations)).await,
+            Ok(channel) => call(channel.clone(), step.of(route.context.with(exempt), mutations)).await,
             Err(error) => Err(Error::StringError(format!("store {id} of TiKV: {error}"))),
         };
         let Response { region_error, errors } = answered.inspect_err(|_| self.forget_store(id, &store))?;

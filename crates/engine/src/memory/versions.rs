@@ -106,7 +106,7 @@ impl Versions {
 
     /// Old and new must fit side by side, as on a disk.
     fn check_space(&self, batch: &Batch) -> Result<(), CommitError> {
-        if batch.class == BatchClass::Reclaim {
+        if batch.class != BatchClass::Normal {
             return Ok(());
         }
         let added: u64 = batch

@@ -299,7 +299,7 @@ impl Opening {
         writes: &[Write],
     ) -> Result<Result<Slot, String>, OpenFailure> {
         match log
-            .append(Revision::FIRST, Body::System(Vec::new()), BatchClass::Reclaim, || writes.to_vec())
+            .append(Revision::FIRST, Body::System(Vec::new()), BatchClass::Urgent, || writes.to_vec())
             .await
         {
             Ok(slot) => {
@@ -403,7 +403,7 @@ impl Opening {
         let (slot, owner) = (last.next(), self.owner);
         let record = LogRecord { epoch, owner, batch: 0, revision: before.revision, body: Body::Takeover };
         let key = self.settings.space.log_key(partition, slot);
-        let mut batch = Batch { class: BatchClass::Reclaim, ..Batch::new() };
+        let mut batch = Batch { class: BatchClass::Urgent, ..Batch::new() };
         batch.insert(key.clone(), self.settings.space.encode_log(&key, &record));
         match self.world.engine.commit(batch).await {
             Ok(()) | Err(CommitError::Conflict { .. } | CommitError::Undetermined(_)) => {}

@@ -95,7 +95,7 @@ impl SystemSequencer {
     async fn give_up(&mut self) {
         if self.leadership.release() {
             let released =
-                self.log.append(Revision::FIRST, Body::Released, BatchClass::Reclaim, Vec::new).await;
+                self.log.append(Revision::FIRST, Body::Released, BatchClass::Urgent, Vec::new).await;
             if let Err(error) = released {
                 warn!(error = ?error, "the store is not given up in so many words; others will wait for the lease");
             }
@@ -207,7 +207,9 @@ impl SystemSequencer {
         }
         // Without the time the record is as good; the lease just does not get longer.
         let begun = self.leadership.begin_record().await.unwrap_or(None);
-        let class = if round.grants() { BatchClass::Normal } else { BatchClass::Reclaim };
+        // Heartbeats wait behind this record: a client must not cost the lead by asking for a lease.
+        let may_be_refused = round.grants() && self.heartbeat.is_none();
+        let class = if may_be_refused { BatchClass::Normal } else { BatchClass::Urgent };
         let body = Body::System(round.changes.clone());
         let space = &self.space;
         let writes = || writes_of(round, space);

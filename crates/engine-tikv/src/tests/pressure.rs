@@ -1,0 +1,66 @@
+//! What gets through to a TiKV that is busy, or short of space (ADR 0031).
+
+use std::sync::Arc;
+
+use engine::{Batch, BatchClass, CommitError, Engine};
+
+use super::cluster::{Cluster, PacedClock, batch_of, values};
+use crate::limits::PART_BYTES_MAX;
+use crate::{Config, TikvEngine};
+
+async fn connect(cluster: &Cluster, clock: PacedClock) -> TikvEngine {
+    cluster.connect_with(Config { clock: Arc::new(clock), ..cluster.config() }).await
+}
+
+/// As TiKV with `scheduler-pending-write-threshold = 0`.
+async fn refuse_all_writes(cluster: &Cluster) {
+    for method in ["KvPrewrite", "KvCommit", "KvBatchRollback", "KvCheckTxnStatus", "KvResolveLock"] {
+        cluster.admin(&format!("/inject?method={method}&kind=flowcontrol&count=1000000")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_keeps_the_parts_that_a_busy_store_has_taken() {
+    let cluster = Cluster::with_faults();
+    let engine = connect(&cluster, PacedClock::Slow).await;
+    let keys = ["a", "b", "c", "d"].map(|name| cluster.key(name));
+    let mut batch = Batch::new();
+    for key in &keys {
+        batch.insert(key.clone(), vec![7; PART_BYTES_MAX]);
+    }
+    // The last one is refused more often than anything else is sent again.
+    cluster.admin("/inject?method=KvPrewrite&kind=flowcontrol&skip=3&count=15").await;
+    assert_eq!(engine.commit(batch).await, Ok(()));
+    assert_eq!((cluster.calls("KvPrewrite").await, cluster.calls("KvBatchRollback").await), (4 + 15, 0));
+    assert!(values(&engine, &keys.each_ref()).await.iter().all(Option::is_some));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_urgent_batch_goes_past_flow_control_once_that_has_refused_it() {
+    let cluster = Cluster::with_faults();
+    let (slot, engine) = (cluster.key("slot"), connect(&cluster, PacedClock::Slow).await);
+    refuse_all_writes(&cluster).await;
+    assert_eq!(engine.commit(Batch { class: BatchClass::Urgent, ..batch_of(&slot, &[]) }).await, Ok(()));
+    assert_eq!(cluster.calls("KvPrewrite").await, 2);
+    assert_eq!(values(&engine, &[&slot]).await, [Some("slot".into())]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_flow_control_keeps_refusing_is_certainly_not_applied() {
+    let cluster = Cluster::with_faults();
+    let (slot, engine) = (cluster.key("slot"), connect(&cluster, PacedClock::Fast).await);
+    refuse_all_writes(&cluster).await;
+    let answer = engine.commit(Batch { class: BatchClass::Reclaim, ..batch_of(&slot, &[]) }).await;
+    assert!(matches!(answer, Err(CommitError::Unavailable(_))), "{answer:?}");
+    assert_eq!(values(&cluster.connect().await, &[&slot]).await, [None]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_almost_full_store_takes_what_frees_space_and_nothing_else() {
+    let cluster = Cluster::with_faults();
+    let (slot, engine) = (cluster.key("slot"), connect(&cluster, PacedClock::Slow).await);
+    cluster.inject("KvPrewrite", "almostfull", &slot, 1_000).await;
+    let answer = engine.commit(batch_of(&slot, &[])).await;
+    assert!(matches!(answer, Err(CommitError::NoSpace(_))), "{answer:?}");
+    assert_eq!(engine.commit(Batch { class: BatchClass::Reclaim, ..batch_of(&slot, &[]) }).await, Ok(()));
+}
