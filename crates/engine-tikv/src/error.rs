@@ -61,6 +61,11 @@ pub(crate) fn is_not_connected(error: &Error) -> bool {
     found
 }
 
+/// Whether a store has taken a request, and not answered it in time.
+pub(crate) fn is_late(error: &Error) -> bool {
+    matches!(error, Error::GrpcAPI(status) if status.code() == Code::DeadlineExceeded)
+}
+
 /// Whether TiKV has no space left.
 pub(crate) fn is_disk_full(error: &Error) -> bool {
     let mut found = false;
@@ -117,6 +122,7 @@ fn said_by_tikv(error: &Error) -> Option<String> {
                 .to_owned(),
         ),
         Error::KeyError(error) if !error.abort.is_empty() => Some(format!("TiKV: {}", error.abort)),
+        Error::GrpcAPI(status) if is_late(error) => Some(format!("TiKV: {}", status.message())),
         Error::RegionError(error) if !error.message.is_empty() => Some(format!("TiKV: {}", error.message)),
         _ => None,
     }

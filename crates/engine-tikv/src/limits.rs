@@ -46,6 +46,10 @@ pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
 pub(crate) const PARTS_AT_ONCE_MAX: usize = 16;
 /// Transactions whose secondary keys are being committed behind their answers. Of more, the locks stay until somebody meets them.
 pub(crate) const COMMITS_BEHIND_MAX: usize = 4096;
+/// Tasks that wake the followers of regions, each those of [`PARTS_AT_ONCE_MAX`] regions at a time.
+pub(crate) const WAKINGS_MAX: usize = 16;
+/// How long one of them goes on.
+pub(crate) const WAKE_TIME_MAX: Duration = Duration::from_secs(10);
 /// For how long the locks of a small transaction live: `defaultLockTTL` of client-go.
 pub(crate) const LOCK_TIME_MIN: Duration = Duration::from_secs(3);
 /// And those of the largest: its `ManagedLockTTL`.

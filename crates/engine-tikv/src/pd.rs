@@ -80,6 +80,8 @@ pub(crate) struct Located {
     pub(crate) id: u64,
     pub(crate) epoch: Option<RegionEpoch>,
     pub(crate) leader: Peer,
+    /// The leader too.
+    pub(crate) peers: Vec<Peer>,
 }
 
 /// The least of all service safe points, and whose it is.
@@ -182,7 +184,13 @@ impl Pd {
         let (region, leader) = self.region_and_leader(encode_key(key)).await?;
         let leader = leader.filter(|leader| leader.store_id != 0);
         let leader = leader.ok_or_else(|| PdError(format!("region {} has no leader", region.id)))?;
-        Ok(Located { span: span_of(&region)?, id: region.id, epoch: region.region_epoch, leader })
+        Ok(Located {
+            span: span_of(&region)?,
+            id: region.id,
+            epoch: region.region_epoch,
+            leader,
+            peers: region.peers,
+        })
     }
 
     async fn region_and_leader(&self, region_key: Vec<u8>) -> Result<(Region, Option<Peer>), PdError> {

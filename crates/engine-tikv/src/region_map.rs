@@ -43,6 +43,10 @@ impl<T> RegionMap<T> {
             .filter(|(span, _)| span.end.as_deref().is_none_or(|border| end.is_some_and(|end| end <= border)))
     }
 
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+        self.by_start.values().map(|(_, about)| about)
+    }
+
     pub(crate) fn retain(&mut self, mut stays: impl FnMut(&T) -> bool) {
         self.by_start.retain(|_, (_, about)| stays(about));
     }

@@ -76,6 +76,7 @@ impl Shared {
 
     /// Something was tried for its whole time, at these keys.
     pub(crate) async fn in_vain(&self, tries: &Tries<'_>, keys: Vec<&[u8]>) {
+        self.transactions.wake_regions_of(&keys);
         self.unreached.note(keys);
         self.client.renew(&self.config, tries.begun()).await;
     }

@@ -18,4 +18,5 @@ mod pressure;
 mod reads;
 mod standstill;
 mod tls;
+mod waking;
 mod without;

@@ -103,6 +103,11 @@ impl Transactions {
         }
     }
 
+    /// Something was tried in vain at these keys: their regions are to elect, if their leaders hang.
+    pub(crate) fn wake_regions_of(&self, keys: &[&[u8]]) {
+        self.routes.wake_regions_of(keys.iter().copied().map(Bytes::copy_from_slice).collect());
+    }
+
     /// One at the present with these writes, of whose keys `primary` is one. No store is asked yet.
     pub(crate) async fn begin(
         &self,

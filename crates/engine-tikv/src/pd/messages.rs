@@ -54,6 +54,8 @@ pub(super) struct Region {
     pub(super) end_key: Vec<u8>,
     #[prost(message, optional, tag = "4")]
     pub(super) region_epoch: Option<RegionEpoch>,
+    #[prost(message, repeated, tag = "5")]
+    pub(super) peers: Vec<Peer>,
 }
 
 /// Counts the changes of a region's replicas, and those of its borders.

@@ -49,12 +49,17 @@ impl Cluster {
 
     /// The cluster to test against, whose faults can be chosen.
     pub(super) fn with_faults() -> Cluster {
-        Cluster::start_with(&[], None)
+        Cluster::start_with(real_pd(), &[], None)
+    }
+
+    /// One with three replicas of each region, which a real one need not have.
+    pub(super) fn in_memory() -> Cluster {
+        Cluster::start_with(None, &[], None)
     }
 
     /// The same for clients with the certificates that it writes into `dir`.
     pub(super) fn with_tls(dir: &Path) -> Cluster {
-        Cluster::start_with(&["--tls".as_ref(), dir.as_os_str()], None)
+        Cluster::start_with(real_pd(), &["--tls".as_ref(), dir.as_os_str()], None)
     }
 
     /// One whose clock and safe points are the test's alone. In place of a real one that is a new one of the same programs; `None`
@@ -65,7 +70,7 @@ impl Cluster {
         }
         if let [Some(pd), Some(tikv)] = ["ORLOP_TEST_PD_BIN", "ORLOP_TEST_TIKV_BIN"].map(std::env::var_os) {
             let arguments = ["--real-pd".as_ref(), &*pd, "--real-tikv".as_ref(), &*tikv];
-            return Some(Cluster::start_with(&arguments, Some(TempDir::new().expect("a directory"))));
+            return Some(Cluster::start_with(None, &arguments, Some(TempDir::new().expect("a directory"))));
         }
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         // Not by `println!`, of which nothing is shown when the test passes.
@@ -75,14 +80,14 @@ impl Cluster {
         None
     }
 
-    fn start_with(arguments: &[&OsStr], files: Option<TempDir>) -> Cluster {
+    fn start_with(shared_pd: Option<String>, arguments: &[&OsStr], files: Option<TempDir>) -> Cluster {
         let name = format!("orlop-test/{:032x}", SystemRandom.next_u128());
         let program = std::env::var_os("ORLOP_TIKV_SERVER")
             .expect("ORLOP_TIKV_SERVER names the program: run `cargo xtask test --only unit`");
         let mut command = Command::new(program);
         if let Some(files) = &files {
             command.arg("--data").arg(files.path()).arg(format!("--split={name}/"));
-        } else if let Some(pd) = real_pd() {
+        } else if let Some(pd) = &shared_pd {
             // Borders around its keys: the ids of its regions would change when other tests split theirs.
             command.arg(format!("--in-front-of={pd}")).arg(format!("--split={name}0,{name}/"));
         }
@@ -98,7 +103,7 @@ impl Cluster {
         BufReader::new(child.stdout.take().expect("a pipe")).read_line(&mut line).expect("its addresses");
         let addresses: serde_json::Value = serde_json::from_str(&line).expect("a line of JSON");
         let address = |name: &str| addresses[name].as_str().expect("an address").to_owned();
-        let is_shared = real_pd().is_some() && files.is_none();
+        let is_shared = shared_pd.is_some();
         let server = Server { child, _tie: tie, admin: address("admin"), is_shared, _files: files };
         Cluster { pd: address("pd"), prefix: format!("{name}/"), server }
     }

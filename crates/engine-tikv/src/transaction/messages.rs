@@ -161,11 +161,25 @@ impl Step for BatchRollbackRequest {
     }
 }
 
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GetRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) context: Option<Context>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) key: Bytes,
+    #[prost(uint64, tag = "3")]
+    pub(super) version: u64,
+}
+
+impl GetRequest {
+    pub(super) const PATH: &str = "/tikvpb.Tikv/KvGet";
+}
+
 fn keys(mutations: &[&Mutation]) -> Vec<Bytes> {
     mutations.iter().map(|mutation| mutation.key.clone()).collect()
 }
 
-/// The answer to each of the three. Those of commit and rollback have one error at most, which on the wire is a list of one.
+/// The answer to each of them. All but that of a prewrite have one error at most, which on the wire is a list of one.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Response {
     #[prost(message, optional, boxed, tag = "1")]

@@ -1,11 +1,15 @@
 //! Which store leads the region of a key, and the connection with it. Whatever fails is forgotten, and PD is asked again.
 
+mod waking;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures_util::stream;
 use parking_lot::Mutex;
+use prost::Message;
 use tikv_client::{Error, ProtoKeyError, ProtoRegionError};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::client::Grpc;
@@ -14,7 +18,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
 use super::messages::{Context, Exempt, Mutation, Response, Step};
-use crate::limits::{REQUEST_TIME_MAX, STORES_KEPT_MAX};
+use crate::error::is_late;
+use crate::limits::{REQUEST_TIME_MAX, STORES_KEPT_MAX, WAKINGS_MAX};
 use crate::pd::{Located, Pd, PdError, Peer, RegionSpan};
 use crate::region_map::RegionMap;
 
@@ -22,9 +27,10 @@ use crate::region_map::RegionMap;
 pub(super) struct Routes {
     pd: Arc<Pd>,
     /// They may be out of date: TiKV refuses what goes by an old one.
-    regions: Mutex<RegionMap<Context>>,
+    regions: Mutex<RegionMap<Route>>,
     /// By their ids.
     stores: Mutex<HashMap<u64, Connection>>,
+    wakings: Arc<Semaphore>,
 }
 
 /// One request makes it, and the others wait for that. They share a failure too, or each would take its time to fail in turn.
@@ -35,46 +41,73 @@ type Connection = Arc<OnceCell<Result<Channel, String>>>;
 pub(super) struct Route {
     pub(super) span: RegionSpan,
     context: Context,
+    peers: Arc<[Peer]>,
+}
+
+impl From<Located> for Route {
+    fn from(Located { span, id, epoch, leader, peers }: Located) -> Route {
+        let context = Context { region_id: id, region_epoch: epoch, peer: leader, ..Context::default() };
+        Route { span, context, peers: peers.into() }
+    }
 }
 
 impl Routes {
     pub(super) fn new(pd: Arc<Pd>) -> Routes {
-        Routes { pd, regions: Mutex::default(), stores: Mutex::default() }
+        Routes {
+            pd,
+            regions: Mutex::default(),
+            stores: Mutex::default(),
+            wakings: Arc::new(Semaphore::new(WAKINGS_MAX)),
+        }
     }
 
     /// That of a region which holds `key`.
     pub(super) async fn of(&self, key: &[u8]) -> Result<Route, PdError> {
-        if let Some((span, context)) = self.regions.lock().holding(key).cloned() {
-            return Ok(Route { span, context });
+        if let Some((_, route)) = self.regions.lock().holding(key) {
+            return Ok(route.clone());
         }
-        let Located { span, id, epoch, leader } = self.pd.locate(key).await?;
-        let context = Context { region_id: id, region_epoch: epoch, peer: leader, ..Context::default() };
-        self.regions.lock().insert(span.clone(), context.clone());
-        Ok(Route { span, context })
+        let route = Route::from(self.pd.locate(key).await?);
+        self.regions.lock().insert(route.span.clone(), route.clone());
+        Ok(route)
     }
 
     /// Sends one request, and answers what the store says against its keys: nothing if it has carried it out. After an error it may
     /// have done so all the same.
-    pub(super) async fn send(
-        &self,
+    pub(super) async fn send<S: Step>(
+        self: &Arc<Self>,
         route: &Route,
-        step: &impl Step,
+        step: &S,
         mutations: &[&Mutation],
         exempt: Exempt,
     ) -> Result<Vec<ProtoKeyError>, Error> {
         let id = route.context.peer.store_id;
-        let store = self.connection(id);
-        let answered = match store.get_or_init(|| self.pd.connect_with_store(id)).await {
-            Ok(channel) => call(channel.clone(), step.of(route.context.with(exempt), mutations)).await,
-            Err(error) => Err(Error::StringError(format!("store {id} of TiKV: {error}"))),
-        };
-        let Response { region_error, errors } = answered.inspect_err(|_| self.forget_store(id, &store))?;
+        let answered = self.ask(id, S::PATH, step.of(route.context.with(exempt), mutations)).await;
+        let Response { region_error, errors } =
+            answered.inspect_err(|error| self.forget_regions_of(id, error))?;
         let Some(error) = region_error else { return Ok(errors) };
-        if error.store_not_match.is_some() {
-            self.forget_store(id, &store);
-        }
         self.correct(route, &error);
         Err(Error::RegionError(error))
+    }
+
+    /// What the store with this id answers. Where it does not, or another one in its place, the next request connects anew.
+    async fn ask(
+        &self,
+        id: u64,
+        path: &'static str,
+        request: impl Message + 'static,
+    ) -> Result<Response, Error> {
+        let store = self.connection(id);
+        let answered = match store.get_or_init(|| self.pd.connect_with_store(id)).await {
+            Ok(channel) => call(channel.clone(), path, request).await,
+            Err(error) => Err(Error::StringError(format!("store {id} of TiKV: {error}"))),
+        };
+        let answered = match answered {
+            Ok(Response { region_error: Some(error), .. }) if error.store_not_match.is_some() => {
+                Err(Error::RegionError(error))
+            }
+            answered => answered,
+        };
+        answered.inspect_err(|_| self.forget_connection(id, &store))
     }
 
     fn connection(&self, id: u64) -> Connection {
@@ -92,15 +125,26 @@ impl Routes {
         match error.not_leader.as_ref().and_then(|moved| moved.leader.as_ref()) {
             Some(leader) => {
                 let peer = Peer { id: leader.id, store_id: leader.store_id };
-                regions.insert(route.span.clone(), Context { peer, ..route.context.clone() });
+                let context = Context { peer, ..route.context.clone() };
+                regions.insert(route.span.clone(), Route { context, ..route.clone() });
             }
-            None => regions.retain(|context| *context != route.context),
+            None => regions.retain(|known| known.context != route.context),
         }
     }
 
-    /// With all regions that it led: each of them would find out by itself that it is silent.
-    fn forget_store(&self, id: u64, failed: &Connection) {
-        self.regions.lock().retain(|context| context.peer.store_id != id);
+    /// All that a store led: each of them would find out by itself that it is silent, and then wait for an election of its own.
+    fn forget_regions_of(self: &Arc<Self>, id: u64, error: &Error) {
+        let is_led = |route: &Route| route.context.peer.store_id == id;
+        let mut regions = self.regions.lock();
+        let led: Vec<Route> = regions.values().filter(|route| is_led(route)).cloned().collect();
+        regions.retain(|route| !is_led(route));
+        // Of a connection that breaks the other stores hear themselves.
+        if is_late(error) && !led.is_empty() {
+            self.wake(stream::iter(led));
+        }
+    }
+
+    fn forget_connection(&self, id: u64, failed: &Connection) {
         let mut stores = self.stores.lock();
         // Not a connection that was made since.
         if stores.get(&id).is_some_and(|store| Arc::ptr_eq(store, failed)) {
@@ -109,16 +153,20 @@ impl Routes {
     }
 }
 
-async fn call<S: Step>(channel: Channel, request: S) -> Result<Response, Error> {
+async fn call<Q: Message + 'static>(
+    channel: Channel,
+    path: &'static str,
+    request: Q,
+) -> Result<Response, Error> {
     let calling = async {
         // Some versions of TiKV compress whether or not they are asked to.
         let mut client = Grpc::new(channel).accept_compressed(CompressionEncoding::Gzip);
         client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let path = PathAndQuery::from_static(S::PATH);
-        client.unary(tonic::Request::new(request), path, ProstCodec::<S, Response>::default()).await
+        let path = PathAndQuery::from_static(path);
+        client.unary(tonic::Request::new(request), path, ProstCodec::<Q, Response>::default()).await
     };
     match timeout(REQUEST_TIME_MAX, calling).await {
         Ok(answered) => answered.map(tonic::Response::into_inner).map_err(Error::GrpcAPI),
-        Err(_) => Err(Error::StringError(format!("TiKV: no answer to {} in time", S::PATH))),
+        Err(_) => Err(Error::GrpcAPI(Status::deadline_exceeded(format!("no answer to {path} in time")))),
     }
 }

@@ -1,0 +1,50 @@
+//! Who is asked when the leader of a region does not answer (ADR 0032). That this ends in an election only a real TiKV shows:
+//! `TestAFleetOnARealTikvWhoseRaftHangs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::Engine;
+
+use super::cluster::{Cluster, PacedClock, batch_of};
+use crate::Config;
+
+/// Of each region in memory.
+const FOLLOWERS: u64 = 2;
+
+/// Completes when the followers of so many regions were asked. Nothing else reads a single key here.
+async fn are_woken(cluster: &Cluster, regions: u64) {
+    let asked = async {
+        while cluster.calls("KvGet").await < regions * FOLLOWERS {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    // A backstop: they are on their way.
+    tokio::time::timeout(Duration::from_secs(60), asked).await.expect("the followers are asked");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_is_silent_to_a_commit_has_the_followers_of_its_idle_regions_woken_too() {
+    let cluster = Cluster::in_memory();
+    let (busy, idle) = (cluster.key("a"), cluster.key("m"));
+    cluster.split(&idle).await;
+    // Round the three stores, to that of the other one.
+    for _ in 0..2 {
+        cluster.admin(&format!("/transfer?region={}", cluster.region(&idle).await)).await;
+    }
+    let engine = cluster.connect_with(Config { clock: Arc::new(PacedClock::Slow), ..cluster.config() }).await;
+    engine.commit(batch_of(&idle, &[])).await.unwrap();
+    cluster.inject("KvPrewrite", "stall", &busy, 1).await;
+    engine.commit(batch_of(&busy, &[])).await.unwrap();
+    are_woken(&cluster, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_was_in_vain_wakes_the_followers_of_its_region() {
+    let cluster = Cluster::in_memory();
+    let keys = [cluster.key("a")];
+    let engine = cluster.connect_with(Config { clock: Arc::new(PacedClock::Fast), ..cluster.config() }).await;
+    cluster.inject("KvBatchGet", "stall", &keys[0], 1_000).await;
+    engine.get_many(&keys).await.unwrap_err();
+    are_woken(&cluster, 1).await;
+}
