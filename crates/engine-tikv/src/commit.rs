@@ -42,6 +42,7 @@ impl Shared {
     pub(crate) async fn commit_batch(&self, batch: &Batch) -> Result<(), CommitError> {
         let mutations = Mutations::of(batch).map_err(CommitError::Unavailable)?;
         let mut tries = self.tries(COMMIT_TIME_MAX);
+        let mut was_full = false;
         loop {
             if let Some(reason) = self.closed() {
                 return Err(CommitError::Closed(reason));
@@ -54,6 +55,11 @@ impl Shared {
                         self.in_vain(&tries, keys(batch)).await;
                     }
                     return Err(CommitError::Undetermined(reason));
+                }
+                // A full store hands the region to one that is not, but as a rule only with the next write: that was the rollback.
+                Outcome::NotApplied(Cause::NoSpace(reason)) if !was_full => {
+                    was_full = true;
+                    reason
                 }
                 Outcome::NotApplied(Cause::NoSpace(reason)) => return Err(CommitError::NoSpace(reason)),
                 Outcome::NotApplied(Cause::TooLarge(reason)) => return Err(CommitError::Unavailable(reason)),

@@ -31,8 +31,9 @@ pub(crate) const PAUSE_FIRST: Duration = Duration::from_millis(5);
 pub(crate) const PAUSE_WHEN_BUSY: Duration = Duration::from_millis(100);
 /// How long a step of a transaction waits for stores that are busy: after that its locks may be taken for those of a dead server.
 pub(crate) const BUSY_TIME_MAX: Duration = LOCK_TIME_MIN;
-/// And for a store that is full, which hands the region to one that is not. Well below a second: after that an owner counts as slow.
-pub(crate) const FULL_TIME_MAX: Duration = Duration::from_millis(600);
+/// And for a store that is full, which hands the region to one that is not. A batch tries twice, and after a second its owner
+/// would count as slow.
+pub(crate) const FULL_TIME_MAX: Duration = Duration::from_millis(300);
 /// The longest pause between two tries, unless TiKV asks for a longer one.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 

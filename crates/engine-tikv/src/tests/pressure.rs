@@ -64,3 +64,13 @@ async fn an_almost_full_store_takes_what_frees_space_and_nothing_else() {
     assert!(matches!(answer, Err(CommitError::NoSpace(_))), "{answer:?}");
     assert_eq!(engine.commit(Batch { class: BatchClass::Reclaim, ..batch_of(&slot, &[]) }).await, Ok(()));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_store_that_hands_its_region_over_with_the_rollback_costs_no_batch() {
+    const PREWRITES_OF_ONE_TRANSACTION: usize = 8;
+    let cluster = Cluster::with_faults();
+    let (slot, engine) = (cluster.key("slot"), connect(&cluster, PacedClock::Slow).await);
+    cluster.inject("KvPrewrite", "almostfull", &slot, PREWRITES_OF_ONE_TRANSACTION).await;
+    assert_eq!(engine.commit(batch_of(&slot, &[])).await, Ok(()));
+    assert_eq!(cluster.calls("KvBatchRollback").await, 1);
+}

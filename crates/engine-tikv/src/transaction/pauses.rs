@@ -61,9 +61,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_store_is_believed_after_half_a_second() {
+    fn a_full_store_is_given_a_quarter_of_a_second() {
         let full = ProtoRegionError { disk_full: Some(Default::default()), ..Default::default() };
-        assert_eq!(all_pauses(&[full.into()]).iter().sum::<u128>(), 510);
+        assert_eq!(all_pauses(&[full.into()]).iter().sum::<u128>(), 254);
     }
 
     #[test]
