@@ -47,7 +47,7 @@ pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
 pub(crate) const PARTS_AT_ONCE_MAX: usize = 16;
 /// Transactions whose secondary keys are being committed behind their answers. Of more, the locks stay until somebody meets them.
 pub(crate) const COMMITS_BEHIND_MAX: usize = 4096;
-/// Tasks that wake the followers of regions, each those of [`PARTS_AT_ONCE_MAX`] regions at a time.
+/// Tasks that wake the followers of regions, each with [`PARTS_AT_ONCE_MAX`] requests to a store at a time.
 pub(crate) const WAKINGS_MAX: usize = 16;
 /// How long one of them goes on.
 pub(crate) const WAKE_TIME_MAX: Duration = Duration::from_secs(10);

@@ -10,17 +10,17 @@ use super::cluster::{Cluster, PacedClock, batch_of};
 use crate::Config;
 
 /// Of each region in memory.
-const FOLLOWERS: u64 = 2;
+const PEERS: u64 = 3;
 
-/// Completes when the followers of so many regions were asked. Nothing else reads a single key here.
+/// Completes when the leader and the followers of so many regions were asked. Nothing else reads a single key here.
 async fn are_woken(cluster: &Cluster, regions: u64) {
     let asked = async {
-        while cluster.calls("KvGet").await < regions * FOLLOWERS {
+        while cluster.calls("KvGet").await < regions * PEERS {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     // A backstop: they are on their way.
-    tokio::time::timeout(Duration::from_secs(60), asked).await.expect("the followers are asked");
+    tokio::time::timeout(Duration::from_secs(60), asked).await.expect("all peers are asked");
 }
 
 #[tokio::test(flavor = "multi_thread")]

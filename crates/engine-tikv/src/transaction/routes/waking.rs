@@ -3,10 +3,12 @@
 //! A follower that hibernates does not miss its leader while the connection between their stores stays up. Any request wakes it, which it
 //! refuses; it elects when it has heard nothing from then on.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::future::join_all;
+use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -32,19 +34,35 @@ impl Routes {
         let (mut task, routes) = (JoinSet::new(), self.clone());
         task.spawn(async move {
             let _permit = permit;
-            let waking = regions.for_each_concurrent(PARTS_AT_ONCE_MAX, |route| routes.wake_followers(route));
+            let waking = async { routes.ask_all_peers(regions.collect().await).await };
             let _ = timeout(WAKE_TIME_MAX, waking).await;
         });
         task.detach_all();
     }
 
-    /// All of them: one that sleeps on takes its leader for alive, and gives no vote.
-    async fn wake_followers(&self, route: Route) {
-        for peer in route.peers.iter().filter(|peer| peer.id != route.context.peer.id) {
-            let context = Some(Context { peer: peer.clone(), ..route.context.clone() });
-            // Before anything was written: one that leads by now has no value to send, and meets no lock.
-            let request = GetRequest { context, key: route.span.start.clone(), version: 1 };
-            let _ = self.ask(peer.store_id, GetRequest::PATH, request).await;
+    /// Each follower, as one that has slept gives no vote; and the leader, which they would else replace though it only hibernates too.
+    /// Store by store, so that a silent one holds up no other.
+    async fn ask_all_peers(&self, regions: Vec<Route>) {
+        let mut by_store: HashMap<u64, Vec<GetRequest>> = HashMap::new();
+        for route in regions {
+            for peer in route.peers.iter() {
+                let context = Some(Context { peer: peer.clone(), ..route.context.clone() });
+                // Before anything was written: a leader has no value to send, and meets no lock.
+                let request = GetRequest { context, key: route.span.start.clone(), version: 1 };
+                by_store.entry(peer.store_id).or_default().push(request);
+            }
         }
+        join_all(by_store.into_iter().map(|(id, requests)| self.ask_store(id, requests))).await;
+    }
+
+    async fn ask_store(&self, id: u64, requests: Vec<GetRequest>) {
+        let mut under_way = FuturesUnordered::new();
+        for request in requests {
+            if under_way.len() == PARTS_AT_ONCE_MAX {
+                under_way.next().await;
+            }
+            under_way.push(self.ask(id, GetRequest::PATH, request));
+        }
+        under_way.count().await;
     }
 }
