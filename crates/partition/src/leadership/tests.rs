@@ -7,6 +7,7 @@ use layout::log::{Body, Epoch, Incarnation, LogRecord};
 use model::Revision;
 
 use super::*;
+use crate::open::tests::leader_on;
 
 /// An engine whose clock the test sets; no time, and it cannot be read.
 pub(crate) struct Timed(MemoryEngine, AtomicU64);
@@ -140,4 +141,12 @@ async fn without_space_the_log_confirms_a_leader_until_another_one_has_taken_ove
 fn without_the_proof_a_lease_that_has_run_out_confirms() {
     let test = "leadership::tests::a_lease_runs_from_the_beginning_of_the_last_record";
     assert!(base::is_found_by(PlantedBug::UnprovedAnswer, test).unwrap());
+}
+
+#[tokio::test]
+async fn an_outage_counts_also_when_a_new_leader_has_written_no_record_since_its_takeover() {
+    let secs = Duration::from_secs;
+    // Its clock stands at 0, so that no heartbeat is due.
+    let leader = leader_on(Arc::new(Timed::at(100)), Some(LeaderLease { length: secs(3) })).await;
+    assert_eq!([3, 60].map(|now| leader.system.outages().total(secs(now))), [secs(0), secs(57)]);
 }

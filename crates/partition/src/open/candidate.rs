@@ -313,6 +313,8 @@ impl Candidate {
         let spawn = &opening.world.supervisor;
         let leadership = opening.leadership.clone();
         let clock = opening.world.clock.clone();
+        // The takeover is its first record: leases get their time now, and an outage may begin before the next one.
+        leadership.note_durable(clock.now());
         let heartbeat =
             leadership.lease().map(|lease| Heartbeat::new(lease, clock, spawn.shutdown().clone(), self.room));
         let system_sequencer = SystemSequencer {
