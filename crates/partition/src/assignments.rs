@@ -277,11 +277,12 @@ impl Assignments {
         lease: LeaseId,
         count: usize,
     ) -> Option<Result<Detached, String>> {
-        self.owner_of(place)?;
         let (answer, answered) = oneshot::channel();
         {
-            let place = self.place(place)?;
-            let mut known = place.lock();
+            let known = self.place(place)?;
+            let mut known = known.lock();
+            // Under the lock: who ends the tenure finds this among those that wait.
+            self.owner_of(place)?;
             let held = known.tenure.as_mut()?;
             held.asked += 1;
             held.detaching.insert(held.asked, answer);

@@ -104,6 +104,7 @@ impl Assigned {
         if assignments.owner_of(self.place).is_some() {
             assignments.set_owner(self.place, None);
         }
+        self.give_up_detaching();
         let taken_back = tokio::select! {
             biased;
             taken_back = self.take_back(office, open, end) => taken_back,
@@ -197,6 +198,15 @@ impl Assigned {
                 late = world.clock.sleep_until(world.clock.now() + HAND_OVER_TIME_MAX);
                 (waits, is_recalled) = (true, true);
             }
+        }
+    }
+
+    /// No answer of the owner counts any more, and taking back may last for days: other leases wait for the turns of these.
+    fn give_up_detaching(&self) {
+        if let Some(place) = self.assignments.place(self.place)
+            && let Some(held) = &mut place.lock().tenure
+        {
+            held.detaching.clear();
         }
     }
 

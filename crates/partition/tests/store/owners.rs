@@ -382,6 +382,28 @@ async fn an_owner_without_keys_of_a_lease_hears_nothing_of_its_end() {
 }
 
 #[tokio::test]
+async fn a_lease_does_not_wait_for_an_owner_that_has_gone_while_its_partition_cannot_be_taken_back() {
+    let clock = Arc::<ManualClock>::default();
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let leader = Store::open(world(engine.clone(), clock.clone(), 1), retentive()).await.unwrap();
+    let (keys, assignments, member) = (&leader.keys, leader.assignments(), Incarnation(7));
+    leader.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    keys.txn(Txn::only(put_op("a", "x", LEASE))).await.unwrap();
+    let takeover = engine.hold_next_commit();
+    let lent = over_a_line(assignments, member, async |tenure, says, hears| {
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        assert!(matches!(hears.recv().await, Some(ToOwner::DeleteAttached(..))));
+    });
+    let revocation = async {
+        assignments.owners().wait_for(|owners| owners[0] == Some(member)).await.unwrap();
+        within(&clock, Duration::from_secs(6), keys.delete_attached(LEASE, 10)).await.unwrap_err();
+        takeover.release();
+    };
+    tokio::join!(lent, revocation);
+    assert_eq!(keys.delete_attached(LEASE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
+}
+
+#[tokio::test]
 async fn an_owner_keeps_its_partition_while_the_leader_is_as_slow() {
     with_lent(async |lent| {
         let (leader, engine) = &lent.leader;
