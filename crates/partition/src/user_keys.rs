@@ -228,7 +228,7 @@ impl UserKeys {
             self.shared.look_up(|map| (self.commands.for_txn(&txn, map), map.count()));
         let command = |reply| Command::Txn(txn, Reply { partitions, ..reply });
         let evaluated = self.ask(&commands, weight_bytes, command).await?;
-        Ok(CarriedOut { keys: self, evaluated, _pin: pin })
+        Ok(CarriedOut { keys: self, evaluated, pin })
     }
 
     /// A view of the state that `at` asks for: exact, and with everything that was acknowledged before the call, also by

@@ -21,7 +21,8 @@ const OLDER_BYTES: usize = 2 << 20;
 pub struct CarriedOut<'a> {
     pub(super) keys: &'a UserKeys,
     pub(super) evaluated: Evaluated,
-    pub(super) _pin: Option<Pin>,
+    /// None where another process reclaimed when it began.
+    pub(super) pin: Option<Pin>,
 }
 
 impl CarriedOut<'_> {
@@ -35,7 +36,7 @@ impl CarriedOut<'_> {
         let Evaluated { revision, changed, branch } = self.evaluated;
         let loaded = match branch.ops.iter().map(with_nothing_to_load).collect() {
             Some(ops) => Ok(BranchOutcome { succeeded: branch.succeeded, ops }),
-            None => self.keys.load_branch(branch).await,
+            None => self.keys.load_branch(branch, self.pin.is_some()).await,
         };
         match loaded {
             Ok(branch) => Ok(TxnOutcome { revision, branch }),
@@ -64,25 +65,26 @@ fn value_bytes(branch: &BranchOutcome<Unread, Found>) -> usize {
 }
 
 impl UserKeys {
-    /// Loads what the outcome of a branch refers to.
+    /// Loads what the outcome of a branch refers to, of a transaction that `is_pinned` since it began, or not.
     fn load_branch(
         &self,
         branch: BranchOutcome<Unread, Found>,
+        is_pinned: bool,
     ) -> BoxedPin<Box<dyn Future<Output = Result<BranchOutcome, ReadFailure>> + Send + '_>> {
         Box::pin(async move {
             let mut ops = Vec::with_capacity(branch.ops.len());
             for op in branch.ops {
-                ops.push(self.load_op(op).await?);
+                ops.push(self.load_op(op, is_pinned).await?);
             }
             Ok(BranchOutcome { succeeded: branch.succeeded, ops })
         })
     }
 
-    async fn load_op(&self, op: OpOutcome<Unread, Found>) -> Result<OpOutcome, ReadFailure> {
+    async fn load_op(&self, op: OpOutcome<Unread, Found>, is_pinned: bool) -> Result<OpOutcome, ReadFailure> {
         let values = &self.shared.values;
         Ok(match op {
             OpOutcome::Range { revision, outcome } => {
-                OpOutcome::Range { revision, outcome: self.load_range(revision, outcome).await? }
+                OpOutcome::Range { revision, outcome: self.load_range(revision, outcome, is_pinned).await? }
             }
             OpOutcome::Put { revision, previous } => {
                 let previous = values.load(previous.into_iter().collect(), revision).await?.pop();
@@ -91,7 +93,7 @@ impl UserKeys {
             OpOutcome::Delete { revision, deleted, previous } => {
                 OpOutcome::Delete { revision, deleted, previous: values.load(previous, revision).await? }
             }
-            OpOutcome::Txn(nested) => OpOutcome::Txn(self.load_branch(nested).await?),
+            OpOutcome::Txn(nested) => OpOutcome::Txn(self.load_branch(nested, is_pinned).await?),
         })
     }
 
@@ -100,6 +102,7 @@ impl UserKeys {
         &self,
         newest: Revision,
         Unread { op, listing }: Unread,
+        is_pinned: bool,
     ) -> Result<RangeOutcome, ReadFailure> {
         match (listing, op.revision) {
             (Listing::Found { found, count }, _) => {
@@ -107,7 +110,9 @@ impl UserKeys {
             }
             // The transaction's own pin holds this state, even if it was compacted meanwhile.
             (Listing::Older, ReadRevision::At(revision)) => {
-                let pin = self.shared.pins.pin(revision);
+                let mut pin = self.shared.pins.pin(revision);
+                // Without one it may have been reclaimed before this process began to lead.
+                pin.counts &= is_pinned;
                 View::pinned(self.shared.clone(), newest, pin).range(&op).await
             }
             (Listing::Older, ReadRevision::Latest) => self.open(op.revision).await?.range(&op).await,

@@ -11,14 +11,16 @@ use futures_util::future::{join, join3};
 use layout::log::{Epoch, Incarnation};
 use layout::map::PartitionMap;
 use layout::system::Alarm;
-use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, Revision, Txn};
+use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{
-    Assignments, Before, Detached, FromOwner, Grant, Presence, Settings, SplitFailure, Store, Tenure,
-    Through, ToOwner, TxnFailure, World,
+    Assignments, Before, Detached, FromOwner, Grant, Presence, ReadFailure, Settings, SplitFailure, Store,
+    Tenure, Through, ToOwner, TxnFailure, World,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-use crate::common::{Machine, USER, delete, delete_op, key, put, put_op, retentive, settle, space};
+use crate::common::{
+    Machine, USER, delete, delete_op, forgetful, key, put, put_op, retentive, settle, space,
+};
 use crate::settling::Noting;
 
 /// The leader's end of a line to an owner.
@@ -81,6 +83,34 @@ async fn a_tenure_that_ends_late_leaves_the_next_one_as_it_is() {
         }
     })
     .await;
+}
+
+/// R10. An owner that does not lead holds nothing up; a hold that it takes as the leader comes too late for what it had begun before.
+#[tokio::test]
+async fn an_older_range_that_is_read_once_its_owner_leads_misses_no_key_that_was_reclaimed_meanwhile() {
+    let machine = Machine::start(forgetful()).await;
+    machine.put("a", "old").await;
+    let older = machine.put("b", "old").await;
+    machine.put("a", "new").await;
+    let newest = machine.put("a", "newer").await.get();
+    let (owner, candidate) = machine.follower(2).await;
+    let (says, from_leader) = mpsc::unbounded_channel();
+    let (to_leader, hears) = mpsc::unbounded_channel();
+    let mut leader = Leader { machine: &machine, says, hears };
+    let range = RangeOp { revision: ReadRevision::At(older), ..RangeOp::of(KeyRange::all()) };
+    let keys = &owner.store.keys;
+    let script = async move {
+        leader.assign(1).await;
+        let granting = async {
+            let (tenure, request) = leader.asked().await;
+            leader.says.send(ToOwner::Granted(tenure, request, grant_of(newest, newest))).unwrap();
+        };
+        join(keys.carry_out(Txn::only(Op::Range(range))), granting).await.0.unwrap()
+    };
+    let (_, unread) = join(owner.store.own(from_leader, to_leader), script).await;
+    machine.compact(newest).await;
+    candidate.lead().await.unwrap();
+    assert_eq!(unread.load().await, Err(ReadFailure::Compacted(Revision::new(newest)).into()));
 }
 
 fn grant_of(first: i64, newest: i64) -> Result<Grant, String> {
@@ -351,6 +381,28 @@ async fn a_partition_that_cannot_be_taken_back_holds_up_no_other_one_for_long() 
 }
 
 #[tokio::test]
+async fn a_lease_does_not_wait_for_an_owner_that_has_gone_while_its_partition_cannot_be_taken_back() {
+    let clock = Arc::<ManualClock>::default();
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let leader = Store::open(world(engine.clone(), clock.clone(), 1), retentive()).await.unwrap();
+    let (keys, assignments, member) = (&leader.keys, leader.assignments(), Incarnation(7));
+    leader.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    keys.txn(Txn::only(put_op("a", "x", LEASE))).await.unwrap();
+    let takeover = engine.hold_next_commit();
+    let lent = over_a_line(assignments, member, async |tenure, says, hears| {
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        assert!(matches!(hears.recv().await, Some(ToOwner::DeleteAttached(..))));
+    });
+    let revocation = async {
+        assignments.owners().wait_for(|owners| owners[0] == Some(member)).await.unwrap();
+        within(&clock, Duration::from_secs(6), keys.delete_attached(LEASE, 10)).await.unwrap_err();
+        takeover.release();
+    };
+    tokio::join!(lent, revocation);
+    assert_eq!(keys.delete_attached(LEASE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
+}
+
+#[tokio::test]
 async fn however_often_it_is_tried_a_partition_is_taken_back_at_the_next_epoch() {
     let clock = Arc::<ManualClock>::default();
     let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
@@ -379,28 +431,6 @@ async fn an_owner_without_keys_of_a_lease_hears_nothing_of_its_end() {
         }
     })
     .await;
-}
-
-#[tokio::test]
-async fn a_lease_does_not_wait_for_an_owner_that_has_gone_while_its_partition_cannot_be_taken_back() {
-    let clock = Arc::<ManualClock>::default();
-    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
-    let leader = Store::open(world(engine.clone(), clock.clone(), 1), retentive()).await.unwrap();
-    let (keys, assignments, member) = (&leader.keys, leader.assignments(), Incarnation(7));
-    leader.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
-    keys.txn(Txn::only(put_op("a", "x", LEASE))).await.unwrap();
-    let takeover = engine.hold_next_commit();
-    let lent = over_a_line(assignments, member, async |tenure, says, hears| {
-        says.send(FromOwner::Owns(tenure)).unwrap();
-        assert!(matches!(hears.recv().await, Some(ToOwner::DeleteAttached(..))));
-    });
-    let revocation = async {
-        assignments.owners().wait_for(|owners| owners[0] == Some(member)).await.unwrap();
-        within(&clock, Duration::from_secs(6), keys.delete_attached(LEASE, 10)).await.unwrap_err();
-        takeover.release();
-    };
-    tokio::join!(lent, revocation);
-    assert_eq!(keys.delete_attached(LEASE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
 }
 
 #[tokio::test]
