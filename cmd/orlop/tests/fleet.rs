@@ -39,7 +39,7 @@ use proto::etcdserverpb::{
     WatchCreateRequest,
 };
 use proto::peer::peer_client::PeerClient;
-use proto::peer::{JoinRequest, Refusal};
+use proto::peer::{FollowRequest, JoinRequest, Refusal};
 use proxy::start_behind_proxy_with;
 use rustix::process::Signal;
 use tonic::client::Grpc;
@@ -148,6 +148,25 @@ async fn every_kind_of_change_works_through_one_that_does_not_lead() {
         assert_eq!(gone.message(), "etcdserver: mvcc: required revision has been compacted");
         assert_eq!(get(channel, "x").await.as_deref(), Some("2"));
     }
+}
+
+/// R22: else it would serve watches from memory that the others cancel, until something else tells it.
+#[tokio::test(flavor = "multi_thread")]
+async fn who_begins_to_follow_is_told_of_a_compaction_that_it_may_have_missed() {
+    let cluster = Cluster::start();
+    let [leader] = members_with(&cluster, ["a"], &[PATIENT]).await;
+    let channel = leader.connect().await;
+    let revision = put(&channel, "k", "1").await.unwrap();
+    KvClient::new(channel.clone()).compact(CompactionRequest { revision, physical: false }).await.unwrap();
+    let cluster_id = leader.status().await.header.unwrap().cluster_id;
+    let request = FollowRequest { cluster_id, name: "b".to_owned(), ..FollowRequest::default() };
+    let mut items = PeerClient::new(connect(&leader.peer).await).follow(request).await.unwrap().into_inner();
+    put(&channel, "k", "2").await.unwrap();
+    let mut told = None;
+    while let Some(item) = items.message().await.unwrap().filter(|item| item.batch.is_none()) {
+        told = told.or(item.compacted);
+    }
+    assert_eq!(told, Some(revision));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -215,13 +215,18 @@ impl Peer for PeerService {
         };
         // Asked after the feed has begun: between the two nothing is missing.
         let keys = self.backend.store.keys.clone();
-        let published = keys.published();
+        let (compacted, published) = (keys.compacted(), keys.published());
         // Before what may take long: the follower needs it to forward, and waits for the first item only for a moment.
         let owners =
             FollowResponse { owners: Some(self.peers.owners.encoded()), ..FollowResponse::default() };
         let reached = FollowResponse { published: Some(published.get()), ..FollowResponse::default() };
-        let first =
-            once(owners).chain(missed(keys, position.unwrap_or(published)..published)).chain([reached]);
+        // Behind what it has missed, as in the feed: that tells of a compaction only when it happens.
+        let compacted = compacted.map(|compacted| FollowResponse {
+            compacted: Some(compacted.get()),
+            ..FollowResponse::default()
+        });
+        let missed = missed(keys, position.unwrap_or(published)..published);
+        let first = once(owners).chain(missed).chain([reached]).chain(compacted);
         info!(member = name, passed_on, "a member follows");
         Ok(Response::new(stream::iter(first.map(Ok)).chain(items_of(feed, name)).boxed()))
     }
