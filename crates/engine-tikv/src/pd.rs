@@ -41,7 +41,7 @@ pub(crate) const HIGHEST_KEY: [u8; 64] = [0xff; 64];
 /// PD did not answer, or not what was asked for. Whoever asked may ask again.
 #[derive(Debug, Error)]
 #[error("PD: {0}")]
-pub(crate) struct PdError(String);
+pub(crate) struct PdError(pub(crate) String);
 
 /// A client of PD's leader. It finds the leader anew after every failure.
 pub(crate) struct Pd {
@@ -79,7 +79,8 @@ pub(crate) struct Located {
     pub(crate) span: RegionSpan,
     pub(crate) id: u64,
     pub(crate) epoch: Option<RegionEpoch>,
-    pub(crate) leader: Peer,
+    /// None while PD has not heard from one, as after its start.
+    pub(crate) leader: Option<Peer>,
     /// The leader too.
     pub(crate) peers: Vec<Peer>,
 }
@@ -179,11 +180,10 @@ impl Pd {
         span_of(&self.region_and_leader(region_key).await?.0)
     }
 
-    /// The region that holds `key`, if it has a leader.
+    /// The region that holds `key`, and where it is.
     pub(crate) async fn locate(&self, key: &[u8]) -> Result<Located, PdError> {
         let (region, leader) = self.region_and_leader(encode_key(key)).await?;
         let leader = leader.filter(|leader| leader.store_id != 0);
-        let leader = leader.ok_or_else(|| PdError(format!("region {} has no leader", region.id)))?;
         Ok(Located {
             span: span_of(&region)?,
             id: region.id,

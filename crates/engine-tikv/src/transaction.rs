@@ -26,7 +26,7 @@ use self::messages::{
 };
 use self::pauses::Pauses;
 use self::routes::{Route, Routes};
-use crate::error::{is_entry_too_large, text};
+use crate::error::{is_disk_full, is_entry_too_large, text};
 use crate::limits::{
     COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, PART_BYTES_MAX, PARTS_AT_ONCE_MAX,
     SAFE_AGE_MAX,
@@ -269,9 +269,9 @@ impl Sender {
     }
 
     /// Sends the step once. Answers all that it is not known to be carried out for, and why.
-    async fn round<'m>(
+    async fn round<'m, S: Step>(
         &self,
-        step: &impl Step,
+        step: &S,
         mutations: Vec<&'m Mutation>,
         exempt: Exempt,
     ) -> Vec<(Vec<&'m Mutation>, Setback)> {
@@ -279,8 +279,14 @@ impl Sender {
         while let Some(first) = rest.first() {
             match self.all.routes.of(&first.key).await {
                 Ok(route) => sends.push(self.send(step, Part::take(route, &mut rest), exempt)),
+                // PD is asked no more in this round: it may take long to fail each time.
                 Err(error) => {
-                    open.push((rest.to_vec(), Setback::Passing(Error::StringError(error.to_string()))));
+                    let (parts, unrouted) = match S::UNLOCKS {
+                        true => self.by_known_routes(rest),
+                        false => (Vec::new(), rest.to_vec()),
+                    };
+                    sends.extend(parts.into_iter().map(|part| self.send(step, part, exempt)));
+                    open.push((unrouted, Setback::Passing(Error::StringError(error.to_string()))));
                     break;
                 }
             }
@@ -292,9 +298,21 @@ impl Sender {
         open
     }
 
-    async fn send<'m>(
+    /// The parts whose routes are known without PD, and all that is in none of them.
+    fn by_known_routes<'m>(&self, mut rest: &[&'m Mutation]) -> (Vec<Part<'m>>, Vec<&'m Mutation>) {
+        let (mut parts, mut unrouted) = (Vec::new(), Vec::new());
+        while let Some(first) = rest.first() {
+            match self.all.routes.known(&first.key) {
+                Some(route) => parts.push(Part::take(route, &mut rest)),
+                None => unrouted.extend(rest.split_off_first().copied()),
+            }
+        }
+        (parts, unrouted)
+    }
+
+    async fn send<'m, S: Step>(
         &self,
-        step: &impl Step,
+        step: &S,
         part: Part<'m>,
         exempt: Exempt,
     ) -> Result<(), (Vec<&'m Mutation>, Setback)> {
@@ -302,6 +320,7 @@ impl Sender {
             Ok(objections) if objections.is_empty() => return Ok(()),
             Ok(objections) => self.resolve(objections).await,
             Err(error) if is_entry_too_large(&error) => Setback::Lasting(error),
+            Err(error) if is_disk_full(&error) && !S::WAITS_FOR_SPACE => Setback::Lasting(error),
             Err(error) => Setback::Passing(error),
         };
         Err((part.mutations, setback))

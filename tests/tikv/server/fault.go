@@ -44,6 +44,7 @@ const (
 	diskFull       = "diskfull"       // DiskFull; not executed
 	almostFull     = "almostfull"     // as diskfull, unless the request may use the reserve
 	noRegion       = "noregion"       // of GetRegion alone: PD has not heard of one, as after its start
+	noLeader       = "noleader"       // of GetRegion alone: PD knows the region, and has not heard from its leader
 	refuse         = "refuse"         // not executed, Unavailable
 	lose           = "lose"           // executed, Unavailable
 	delay          = "delay"          // executed after a while
@@ -53,7 +54,8 @@ const (
 
 var kinds = map[string]bool{
 	busy: true, notLeader: true, epochNotMatch: true, regionNotFound: true, diskFull: true,
-	flowControl: true, almostFull: true, noRegion: true, refuse: true, lose: true, delay: true, hang: true, stall: true,
+	flowControl: true, almostFull: true, noRegion: true, noLeader: true,
+	refuse: true, lose: true, delay: true, hang: true, stall: true,
 }
 
 // spares says whether a request is for another region, or one that TiKV lets past this kind of refusal.
@@ -82,7 +84,7 @@ func (f *faults) add(rule fault) error {
 	if !kinds[rule.Kind] {
 		return fmt.Errorf("there is no fault %q", rule.Kind)
 	}
-	if rule.Kind == noRegion && rule.Method != "GetRegion" {
+	if (rule.Kind == noRegion || rule.Kind == noLeader) && rule.Method != "GetRegion" {
 		return fmt.Errorf("%s is no fault of %s", rule.Kind, rule.Method)
 	}
 	f.mu.Lock()
@@ -151,6 +153,12 @@ func (f *faults) intercept(
 	switch rule.Kind {
 	case noRegion:
 		return &pdpb.GetRegionResponse{Header: &pdpb.ResponseHeader{}}, nil
+	case noLeader:
+		response, err = handle(ctx, request)
+		if found, ok := response.(*pdpb.GetRegionResponse); ok && found != nil {
+			found.Leader = nil
+		}
+		return response, err
 	case refuse:
 		return nil, status.Error(codes.Unavailable, "injected: not executed")
 	case lose:

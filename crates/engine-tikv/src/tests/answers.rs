@@ -10,6 +10,7 @@ use futures_util::FutureExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of, values};
 use crate::limits::PART_BYTES_MAX;
+use crate::transaction::Mutations;
 use crate::{Config, ConnectError, TikvEngine};
 
 /// So many faults in a row exhaust the retries of one request.
@@ -115,6 +116,30 @@ async fn a_primary_key_that_is_locked_and_then_nowhere_to_be_found_is_not_taken_
     two.cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
     let answer = engine.commit(batch_of(&two.slot, &[])).await;
     assert!(answer.is_err(), "{answer:?}");
+}
+
+/// Nobody else could take that lock away before the primary key is found again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_that_is_nowhere_to_be_found_keeps_no_other_one_from_being_unlocked() {
+    let two = TwoRegions::start().await;
+    let engine = two.cluster.connect().await;
+    for in_region in ["a-earlier", "n-earlier"] {
+        engine.commit(batch_of(&two.cluster.key(in_region), &[])).await.unwrap();
+    }
+    two.cluster.inject("KvPrewrite", "notleader", &two.slot, 1).await;
+    two.cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
+    let (shared, mutations) = (engine.shared(), Mutations::of(&two.batch()).unwrap());
+    let mut txn = shared.transactions.begin(shared.client.now(), mutations, &two.slot).await.unwrap();
+    txn.commit().await.unwrap_err();
+    txn.roll_back().await.unwrap_err();
+    assert_eq!(two.cluster.calls("KvBatchRollback").await, 1);
+
+    // The next one locks nothing that it could only hold up others with.
+    let prewrites = two.cluster.calls("KvPrewrite").await;
+    let mutations = Mutations::of(&two.batch()).unwrap();
+    let mut next = shared.transactions.begin(shared.client.now(), mutations, &two.slot).await.unwrap();
+    next.commit().await.unwrap_err();
+    assert_eq!(two.cluster.calls("KvPrewrite").await, prewrites);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -74,3 +74,16 @@ async fn a_full_store_that_hands_its_region_over_with_the_rollback_costs_no_batc
     assert_eq!(engine.commit(batch_of(&slot, &[])).await, Ok(()));
     assert_eq!(cluster.calls("KvBatchRollback").await, 1);
 }
+
+/// Else the answer would take more than a second, after which the owner of a partition counts as slow.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_has_no_space_for_a_rollback_is_not_waited_for_once_more() {
+    let cluster = Cluster::with_faults();
+    let (slot, engine) = (cluster.key("slot"), connect(&cluster, PacedClock::Slow).await);
+    for method in ["KvPrewrite", "KvBatchRollback"] {
+        cluster.inject(method, "diskfull", &slot, 1_000).await;
+    }
+    let answer = engine.commit(batch_of(&slot, &[])).await;
+    assert!(matches!(answer, Err(CommitError::NoSpace(_))), "{answer:?}");
+    assert_eq!(cluster.calls("KvBatchRollback").await, 2, "one for each of two transactions");
+}

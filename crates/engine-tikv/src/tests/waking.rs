@@ -48,3 +48,16 @@ async fn a_read_that_was_in_vain_wakes_the_followers_of_its_region() {
     engine.get_many(&keys).await.unwrap_err();
     are_woken(&cluster, 1).await;
 }
+
+/// As after a start of PD: a leader that hangs sends it no heartbeat, so that no request goes to a store at all.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_was_in_vain_wakes_regions_of_which_pd_knows_no_leader() {
+    let cluster = Cluster::in_memory();
+    let (slot, record) = (cluster.key("a"), cluster.key("m"));
+    cluster.split(&record).await;
+    let engine = cluster.connect_with(Config { clock: Arc::new(PacedClock::Fast), ..cluster.config() }).await;
+    cluster.admin("/inject?method=GetRegion&kind=noleader&count=1000000").await;
+    engine.commit(batch_of(&slot, &[(&record, "1")])).await.unwrap_err();
+    assert_eq!(cluster.calls("KvPrewrite").await, 0);
+    are_woken(&cluster, 2).await;
+}

@@ -91,6 +91,10 @@ pub(super) fn mutations_of(writes: &[Write]) -> Result<Vec<Mutation>, String> {
 /// A step of a transaction. It is made once, without keys, and filled in for each part.
 pub(super) trait Step: Message + Clone + 'static {
     const PATH: &'static str;
+    /// Whether it takes locks away. Then each key that it reaches is a gain, whatever becomes of the others.
+    const UNLOCKS: bool = true;
+    /// Whether a store that is full is asked again.
+    const WAITS_FOR_SPACE: bool = true;
 
     /// The request for these, which lie in that region.
     fn of(&self, context: Context, mutations: &[&Mutation]) -> Self;
@@ -116,6 +120,7 @@ pub(super) struct PrewriteRequest {
 
 impl Step for PrewriteRequest {
     const PATH: &'static str = "/tikvpb.Tikv/KvPrewrite";
+    const UNLOCKS: bool = false;
 
     fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
         let mutations = mutations.iter().copied().cloned().collect();
@@ -155,6 +160,8 @@ pub(super) struct BatchRollbackRequest {
 
 impl Step for BatchRollbackRequest {
     const PATH: &'static str = "/tikvpb.Tikv/KvBatchRollback";
+    // The prewrite before it has waited, and the next one will.
+    const WAITS_FOR_SPACE: bool = false;
 
     fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
         BatchRollbackRequest { context: Some(context), keys: keys(mutations), ..*self }

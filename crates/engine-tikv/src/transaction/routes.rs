@@ -44,9 +44,11 @@ pub(super) struct Route {
     peers: Arc<[Peer]>,
 }
 
+/// Without a leader it leads to no store, and is of use only to [wake](Routes::wake) the region.
 impl From<Located> for Route {
     fn from(Located { span, id, epoch, leader, peers }: Located) -> Route {
-        let context = Context { region_id: id, region_epoch: epoch, peer: leader, ..Context::default() };
+        let peer = leader.unwrap_or_default();
+        let context = Context { region_id: id, region_epoch: epoch, peer, ..Context::default() };
         Route { span, context, peers: peers.into() }
     }
 }
@@ -63,12 +65,21 @@ impl Routes {
 
     /// That of a region which holds `key`.
     pub(super) async fn of(&self, key: &[u8]) -> Result<Route, PdError> {
-        if let Some((_, route)) = self.regions.lock().holding(key) {
-            return Ok(route.clone());
+        if let Some(route) = self.known(key) {
+            return Ok(route);
         }
-        let route = Route::from(self.pd.locate(key).await?);
+        let located = self.pd.locate(key).await?;
+        if located.leader.is_none() {
+            return Err(PdError(format!("region {} has no leader", located.id)));
+        }
+        let route = Route::from(located);
         self.regions.lock().insert(route.span.clone(), route.clone());
         Ok(route)
+    }
+
+    /// As [`Routes::of`], without asking PD.
+    pub(super) fn known(&self, key: &[u8]) -> Option<Route> {
+        self.regions.lock().holding(key).map(|(_, route)| route.clone())
     }
 
     /// Sends one request, and answers what the store says against its keys: nothing if it has carried it out. After an error it may
