@@ -7,7 +7,7 @@ use tikv_client::{Error, Key, KvPair, Snapshot, Timestamp};
 use tracing::warn;
 
 use crate::client::with_request_time;
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, successor};
 use crate::error::{is_too_large, text};
 use crate::limits::{READ_TIME_MAX, READ_WIDTH_MAX, REQUEST_TIME_MAX, SLOW_SCAN_TIME_MAX};
 use crate::locks::span_range;
@@ -154,10 +154,12 @@ impl Shared {
         }
     }
 
-    /// Whether the store that has the piece answers at once when it is asked for one key.
+    /// Whether the store that has the piece answers at once when it is asked for one key: the one behind its first, which may
+    /// be a record's and locked.
     async fn answers_for(&self, at: &Timestamp, piece: &KeySpan) -> bool {
         let mut view = view(&self.client.now(), at);
-        matches!(self.tries(REQUEST_TIME_MAX).run(view.get(piece.start.to_vec())).await, Ok(Ok(_)))
+        let asking = view.get(successor(&piece.start).to_vec());
+        matches!(self.tries(REQUEST_TIME_MAX).run(asking).await, Ok(Ok(_)))
     }
 
     /// With time. A scan that is given up begins anew, so one that needs longer than a request may take would never get any further.
@@ -168,6 +170,8 @@ impl Shared {
             warn!(
                 "TiKV is slow to scan, as over many deleted records that it has not compacted yet: waiting longer"
             );
+            // The tries before were given up before they could be told of one.
+            self.clear_orphans(vec![ask.piece.clone()]).await;
             let client = with_request_time(&self.pd, SLOW_SCAN_TIME_MAX).await.map_err(unavailable)?;
             ask.through(view(&client, at)).await.map_err(|error| match is_too_large(&error) {
                 true => Failed::TooLarge(text(&error)),

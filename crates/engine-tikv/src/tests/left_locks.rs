@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Engine, KeySpan};
+use engine::{Direction, Engine, KeySpan, Scan};
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions};
 
 use super::cluster::{Cluster, batch_of, text, values};
 use crate::TikvEngine;
-use crate::limits::LOCKS_PER_SCAN;
+use crate::limits::{LOCKS_PER_SCAN, REQUEST_TIME_MAX};
 use crate::locks::span_range;
 
 /// Longer than any lock lives that nobody renews.
@@ -74,6 +74,23 @@ async fn an_orphaned_secondary_lock_stops_no_read_after_its_time() {
     cluster.admin(LONG).await;
     assert_eq!(values(&engine, &[&secondary]).await, [Some("1".into())]);
     assert_eq!(lock_count(&engine, &cluster).await, 0);
+}
+
+/// Such a scan is given up before it is told of the lock.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_orphaned_lock_on_its_first_key_stops_no_scan_that_takes_longer_than_a_request_may() {
+    let cluster = Cluster::with_faults();
+    let (primary, secondary) = (cluster.key("a"), cluster.key("m"));
+    let engine = cluster.connect().await;
+    assert_eq!(engine.commit(batch_of(&secondary, &[])).await, Ok(()));
+    leave_orphan(&cluster, &primary, &secondary).await;
+    cluster.admin(LONG).await;
+    let delay = REQUEST_TIME_MAX.as_millis() + 500;
+    cluster.admin(&format!("/inject?method=KvScan&kind=delay&ms={delay}&count=1000")).await;
+    let span = KeySpan { start: secondary.clone(), ..all(&cluster) };
+    let scan = Scan { span, direction: Direction::Forward, records_max: 1, bytes_max: 1, values: false };
+    let page = engine.snapshot().await.unwrap().scan(&scan).await.unwrap();
+    assert_eq!(page.records, [(secondary, Bytes::new())]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
