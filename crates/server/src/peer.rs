@@ -33,7 +33,7 @@ use layout::log::Incarnation;
 use model::Revision;
 use parking_lot::Mutex;
 use partition::{Leader, Store, UserKeys};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
 use tracing::warn;
 
@@ -106,6 +106,8 @@ pub(crate) struct Peers {
     /// Room for the calls that are forwarded, and for their bytes.
     room: forward::Room,
     pub(crate) backlog: forward::Backlog,
+    /// One permit for each snapshot of the leader that may be passed on.
+    snapshots_passed: Arc<Semaphore>,
     /// Runs what takes them to others, until no call is under way any more.
     tasks: (Supervisor, Shutdown),
     pub(crate) departure: Arc<OnceLock<Departure>>,
@@ -219,6 +221,7 @@ impl Peers {
             heard,
             metrics,
             room: forward::Room::new(),
+            snapshots_passed: Arc::new(Semaphore::new(forward::SNAPSHOTS_PASSED_MAX)),
             backlog: forward::Backlog::default(),
             tasks: (supervisor.clone(), drained),
             departure: Arc::default(),

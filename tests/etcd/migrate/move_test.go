@@ -175,16 +175,14 @@ func TestASnapshotUnderWritesIsOfOneRevision(t *testing.T) {
 	}
 }
 
-func TestAServerThatDoesNotLeadSaysWhoTakesSnapshots(t *testing.T) {
+func TestAFleetMovesOutThroughAServerThatDoesNotLead(t *testing.T) {
 	t.Parallel()
 	follower := connect(t, harness.StartOrlop(t, harness.Fleet(t)))
-	follower.put("a", "1", 0)
-	file := filepath.Join(t.TempDir(), "snapshot.db")
-	result := harness.Run(t, "", harness.Binary(t, harness.EtcdctlBin),
-		harness.EtcdctlArgs(follower.store.Addr(), "snapshot", "save", file)...)
-	if result.ExitCode == 0 || !strings.Contains(result.Stderr, "a snapshot is taken by the server that leads") {
-		t.Errorf("exit code %d: %s", result.ExitCode, result.Output())
-	}
+	follower.fill(0)
+	was := follower.state()
+	file := save(t, follower.store)
+	statusIs(t, file, was)
+	mustEqual(t, "in etcd", startRestored(t, file).state(), was)
 }
 
 // refused asserts that an import ends with this text on standard error, and leaves nothing that is served as a store.

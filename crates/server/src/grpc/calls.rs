@@ -107,7 +107,7 @@ impl ForMembers for Calls {
 }
 
 /// The code of a call that has ended with its headers.
-pub(super) fn code_of(response: &Response<Body>) -> Option<Code> {
+pub(crate) fn code_of(response: &Response<Body>) -> Option<Code> {
     response.headers().get("grpc-status").map(|status| Code::from_bytes(status.as_bytes()))
 }
 

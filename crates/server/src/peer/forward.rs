@@ -20,7 +20,7 @@ use bytes::Bytes;
 use fleet::Unsent;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request, Response, Uri, Version, header};
-use http_body::Body as _;
+use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, Full, Limited};
 use partition::UserKeys;
 use proto::codec::PREFIX_BYTES;
@@ -31,6 +31,7 @@ use tracing::{Instrument, debug, warn};
 use super::{Connection, Peers, Route, answers, caller, packed};
 use crate::clients::{Caller, Turns};
 use crate::error::EtcdError;
+use crate::grpc::code_of;
 use crate::grpc::message::{gathered, whole_answer};
 use crate::inline::own_task;
 use crate::trace;
@@ -42,7 +43,7 @@ use tries::Tries;
 use turns::in_turn;
 
 /// What has to be done by the leader, or by the owner of keys: whatever changes something, and what the leader alone knows.
-const FORWARDED: [&str; 14] = [
+const FORWARDED: [&str; 15] = [
     PUT,
     DELETE_RANGE,
     TXN,
@@ -53,6 +54,7 @@ const FORWARDED: [&str; 14] = [
     "/etcdserverpb.Lease/LeaseLeases",
     KEEP_ALIVE,
     "/etcdserverpb.Maintenance/Alarm",
+    SNAPSHOT,
     "/etcdserverpb.Cluster/MemberList",
     "/orlop.v1.Partitions/List",
     "/orlop.v1.Partitions/Split",
@@ -72,6 +74,12 @@ const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const MOVE: &str = "/orlop.v1.Partitions/Move";
 /// A stream in both directions.
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+/// A stream of answers, as long as the store is large.
+const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+
+/// So many snapshots are passed on at a time. What a client has not taken of one fills its stream's window, a quarter of that of
+/// the connection to the leader, which all clients and the heartbeats share.
+pub(super) const SNAPSHOTS_PASSED_MAX: usize = 1;
 
 /// Headers of one connection, which are not passed on to another.
 const OF_A_CONNECTION: [HeaderName; 4] =
@@ -141,10 +149,11 @@ impl Forwarding<'_> {
     ///
     /// Cancel-safety: a call whose future is dropped may have been carried out or not.
     pub(crate) async fn forward(&self, request: Request<Body>) -> Forwarded {
-        let done = match request.uri().path() == KEEP_ALIVE {
+        let done = match request.uri().path() {
             // In a box, as all that is rare here: else each write would take room for it.
-            true => Box::pin(self.pass_through(request).instrument(trace::forward())).await,
-            false => self.send_buffered(request).await,
+            KEEP_ALIVE => Box::pin(self.pass_through(request).instrument(trace::forward())).await,
+            SNAPSHOT => Box::pin(self.pass_snapshot(request).instrument(trace::forward())).await,
+            _ => self.send_buffered(request).await,
         };
         let metrics = &self.peers.metrics;
         match &done {
@@ -344,6 +353,26 @@ impl Forwarding<'_> {
                 Err(EtcdError::LeaderChanged.into())
             }
         }
+    }
+
+    /// Passes the leader's snapshot on as the client takes it. It has its place from when the leader has agreed to it, so that
+    /// nobody takes that without the permission, until it has ended or is dropped.
+    async fn pass_snapshot(&self, request: Request<Body>) -> Result<Forwarded, Status> {
+        let response = match self.pass_through(request).await? {
+            Forwarded::Answered(response) if code_of(&response).is_none() => response,
+            refused_or_here => return Ok(refused_or_here),
+        };
+        let mut place = Some(self.peers.snapshots_passed.clone().try_acquire_owned().map_err(|_| {
+            Status::resource_exhausted(
+                "this server passes on a snapshot already, and one is the most: ask another server, or again when it is done",
+            )
+        })?);
+        let keeps_place = move |frame: Frame<Bytes>| {
+            // Before the client hears of the end, and asks for the next one.
+            place.take_if(|_| frame.is_trailers());
+            frame
+        };
+        Ok(Forwarded::Answered(response.map(|body| Body::new(body.map_frame(keeps_place)))))
     }
 
     /// The call as it goes to the leader: with the deadline, the trace and whatever else that one has to know.

@@ -44,17 +44,9 @@ enum Told {
 }
 
 /// A snapshot of the newest revision, in pieces. Only the server that leads knows every lease, and only what it holds is
-/// not reclaimed.
+/// not reclaimed: the others forward the call.
 pub(crate) async fn pieces(backend: Arc<Backend>) -> Result<BoxStream<'static, Piece>, Status> {
-    // Not "unavailable": etcd's client would ask the same server again and again.
-    backend.store.system.confirm().await.map_err(|error| {
-        let names_it =
-            "a snapshot is taken by the server that leads, which `etcdctl endpoint status --cluster` names";
-        Status::failed_precondition(match backend.peers.as_ref().and_then(|peers| peers.leader_id()) {
-            Some(leader) if leader != backend.config.member_id => names_it.to_owned(),
-            _ => format!("{names_it}: {error}"),
-        })
-    })?;
+    backend.store.system.confirm().await.map_err(|error| failure::read(error.into()))?;
     let permit = backend.snapshots.clone().try_acquire_owned().map_err(|_| {
         Status::resource_exhausted(format!(
             "{SNAPSHOTS_MAX} snapshots are being taken already, which is the most: try again when one is done"

@@ -2,22 +2,25 @@ use std::fmt::Display;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::mpsc;
 use tonic::Status;
 use tracing::warn;
 
+use super::turns::take_message;
 use crate::error::EtcdError;
 
 /// A leader's answers to the messages of a stream, on their way to the client. Where they break off the client hears that, as
-/// gRPC says it.
+/// gRPC says it: behind a whole message.
 ///
 /// Once the client has taken an answer its next message has its turn. Answers that it does not take would pile up on the
 /// connection that this server's clients share, until the HTTP/2 library ends that.
 pub(super) struct Passed<B> {
     body: B,
+    /// What has arrived and was not handed on yet: a frame, and the beginning of its first message.
+    arrived: BytesMut,
     turns: mpsc::Sender<()>,
     /// An answer was handed on; asking for the next says that it was taken.
     has_answered: bool,
@@ -28,7 +31,7 @@ pub(super) struct Passed<B> {
 impl<B> Passed<B> {
     /// `turns` are those of the client's messages; `broken` is the client's error when the connection breaks on the way.
     pub(super) fn new(body: B, turns: mpsc::Sender<()>, broken: EtcdError) -> Passed<B> {
-        Passed { body, turns, has_answered: false, broken, is_over: false }
+        Passed { body, arrived: BytesMut::new(), turns, has_answered: false, broken, is_over: false }
     }
 }
 
@@ -51,25 +54,35 @@ where
             // If there is one that nobody has taken yet, one is enough.
             let _ = self.turns.try_send(());
         }
-        Poll::Ready(match ready!(Pin::new(&mut self.body).poll_frame(context)) {
-            Some(Ok(frame)) => {
-                self.has_answered = frame.is_data();
-                Some(Ok(frame))
+        loop {
+            if let Some(message) = take_message(&mut self.arrived) {
+                self.has_answered = true;
+                return Poll::Ready(Some(Ok(Frame::data(message))));
             }
-            Some(Err(error)) => {
-                warn!(%error, "a leader's answer broke off");
-                self.is_over = true;
-                let mut trailers = HeaderMap::new();
-                // Its text is a header's value as it stands.
-                let _ = Status::from(self.broken).add_header(&mut trailers);
-                Some(Ok(Frame::trailers(trailers)))
-            }
-            None => None,
-        })
+            let trailers = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => {
+                        self.arrived.extend_from_slice(&data);
+                        continue;
+                    }
+                    Err(trailers) => trailers,
+                },
+                Some(Err(error)) => {
+                    warn!(%error, "a leader's answer broke off");
+                    let mut trailers = HeaderMap::new();
+                    // Its text is a header's value as it stands.
+                    let _ = Status::from(self.broken).add_header(&mut trailers);
+                    Frame::trailers(trailers)
+                }
+                None => return Poll::Ready(None),
+            };
+            self.is_over = true;
+            return Poll::Ready(Some(Ok(trailers)));
+        }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_over || self.body.is_end_stream()
+        self.is_over || (self.arrived.is_empty() && self.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -85,9 +98,24 @@ mod tests {
 
     use super::*;
 
+    const ANSWER: &[u8] = b"\0\0\0\0\x06answer";
+
+    /// Go's gRPC would take a message that is cut for an internal error, and not look at the status behind it.
+    #[test]
+    fn answers_that_break_off_end_behind_a_whole_message() {
+        let wire = Bytes::from([ANSWER, ANSWER, &ANSWER[..7]].concat());
+        let frames = [Ok(Frame::data(wire.slice(..3))), Ok(Frame::data(wire.slice(3..))), Err("reset")];
+        let answers = StreamBody::new(stream::iter(frames));
+        let passed = Passed::new(answers, mpsc::channel(1).0, EtcdError::LeaderChanged);
+        let heard = passed.collect().now_or_never().unwrap().unwrap();
+        let status = Status::from_header_map(heard.trailers().unwrap()).unwrap();
+        assert_eq!(status.message(), EtcdError::LeaderChanged.text());
+        assert_eq!(heard.to_bytes(), [ANSWER, ANSWER].concat());
+    }
+
     #[test]
     fn the_next_message_has_its_turn_when_the_answer_before_it_was_taken() {
-        let answer = || Ok::<_, Status>(Frame::data(Bytes::from_static(b"answer")));
+        let answer = || Ok::<_, Status>(Frame::data(Bytes::from_static(ANSWER)));
         let (turns, mut given) = mpsc::channel(1);
         let answers = StreamBody::new(stream::iter([answer(), answer()]));
         let mut passed = Passed::new(answers, turns, EtcdError::LeaderChanged);

@@ -55,7 +55,7 @@ impl Messages {
 }
 
 /// The first message of what has arrived, by gRPC's framing; `None` while it is not whole.
-fn take_message(arrived: &mut BytesMut) -> Option<Bytes> {
+pub(super) fn take_message(arrived: &mut BytesMut) -> Option<Bytes> {
     let [_, length @ ..] = *arrived.first_chunk::<PREFIX_BYTES>()?;
     let end = PREFIX_BYTES.checked_add(u32::from_be_bytes(length) as usize)?;
     (arrived.len() >= end).then(|| arrived.split_to(end).freeze())
