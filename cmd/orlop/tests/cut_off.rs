@@ -14,9 +14,10 @@ use base::{PlantedBug, is_found_by};
 use clients::{get, pause, put, wanting_a_leader};
 use cluster::Cluster;
 use members::{Member, PATIENT, members};
-use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest};
 use proxy::start_behind_proxy_with;
 use rustix::process::Signal;
 
@@ -62,6 +63,30 @@ async fn a_leader_that_cannot_see_that_it_was_replaced_ends_the_watches_that_ask
     }
     assert_eq!(watch.message().await.unwrap_err().message(), "etcdserver: no leader");
     assert_eq!(blind.metric("etcd_server_has_leader"), Some(0));
+}
+
+/// A renewal would wait there for longer than many a lease lasts.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_lease_is_kept_alive_through_a_leader_that_cannot_see_that_it_was_replaced() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_all();
+    let [_blind] = members(&cluster.second_entrance(), ["a"]).await;
+    let other = Member::start(&cluster, "b");
+    other.ready().await;
+    let mut client = LeaseClient::new(other.connect().await);
+    client.lease_grant(LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
+    let (renew, renewals) = tokio::sync::mpsc::unbounded_channel();
+    renew.send(LeaseKeepAliveRequest { id: 7 }).unwrap();
+    let renewals = tokio_stream::wrappers::UnboundedReceiverStream::new(renewals);
+    let mut renewed = client.lease_keep_alive(renewals).await.unwrap().into_inner();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
+    cluster.admin(&format!("/cut?region={region}"));
+    while put(&other.connect_again().await, "k", "1").await.is_err() {
+        pause().await;
+    }
+    // The stream may have ended already.
+    let _ = renew.send(LeaseKeepAliveRequest { id: 7 });
+    assert_eq!(renewed.message().await.unwrap_err().message(), "etcdserver: leader changed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -328,7 +328,7 @@ impl Forwarding<'_> {
     }
 
     /// Connects the client's stream with the leader's. What was read of the stream cannot be sent again, so it ends with
-    /// the connection; clients make it anew.
+    /// the connection, and one of keep-alives with the leader's term; clients make it anew.
     async fn pass_through(&self, request: Request<Body>) -> Result<Forwarded, Status> {
         let late = self.deadline(request.headers());
         let connection = match self.in_time(late, self.peers.standing.route(None)).await? {
@@ -344,8 +344,12 @@ impl Forwarding<'_> {
                 Err(EtcdError::LeaderChanged.into())
             }
             Ok(response) => {
-                // After "no leader" etcd's client takes its leases for lost.
-                let passed = |body| Body::new(Passed::new(body, turns, EtcdError::LeaderChanged));
+                // A leader that is cut off from the engine would hold renewals up, while the next one lets their leases run out.
+                // A snapshot is good whoever leads.
+                let renews_at = (head.uri.path() == KEEP_ALIVE).then_some(connection.id);
+                let standing = self.peers.standing.clone();
+                let replaced = Box::pin(async move { standing.another_than(renews_at).await });
+                let passed = |body| Body::new(Passed::new(body, turns, replaced));
                 Ok(Forwarded::Answered(without_connection(response.map(passed))))
             }
             Err(error) => {

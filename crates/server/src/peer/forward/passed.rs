@@ -3,6 +3,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::mpsc;
@@ -24,15 +25,25 @@ pub(super) struct Passed<B> {
     turns: mpsc::Sender<()>,
     /// An answer was handed on; asking for the next says that it was taken.
     has_answered: bool,
-    broken: EtcdError,
+    /// Completes when no more answers are to be waited for, though the connection is there.
+    replaced: BoxFuture<'static, ()>,
     is_over: bool,
 }
 
 impl<B> Passed<B> {
-    /// `turns` are those of the client's messages; `broken` is the client's error when the connection breaks on the way.
-    pub(super) fn new(body: B, turns: mpsc::Sender<()>, broken: EtcdError) -> Passed<B> {
-        Passed { body, arrived: BytesMut::new(), turns, has_answered: false, broken, is_over: false }
+    /// `turns` are those of the client's messages. The client hears that the leader has changed when the connection breaks, and
+    /// once it is `replaced`.
+    pub(super) fn new(body: B, turns: mpsc::Sender<()>, replaced: BoxFuture<'static, ()>) -> Passed<B> {
+        Passed { body, arrived: BytesMut::new(), turns, has_answered: false, replaced, is_over: false }
     }
+}
+
+/// Not "no leader": after that etcd's client takes its leases for lost.
+fn leader_changed() -> Frame<Bytes> {
+    let mut trailers = HeaderMap::new();
+    // Its text is a header's value as it stands.
+    let _ = Status::from(EtcdError::LeaderChanged).add_header(&mut trailers);
+    Frame::trailers(trailers)
 }
 
 impl<B> Body for Passed<B>
@@ -59,22 +70,23 @@ where
                 self.has_answered = true;
                 return Poll::Ready(Some(Ok(Frame::data(message))));
             }
-            let trailers = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
-                Some(Ok(frame)) => match frame.into_data() {
+            let trailers = match Pin::new(&mut self.body).poll_frame(context) {
+                Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => {
                         self.arrived.extend_from_slice(&data);
                         continue;
                     }
                     Err(trailers) => trailers,
                 },
-                Some(Err(error)) => {
+                Poll::Ready(Some(Err(error))) => {
                     warn!(%error, "a leader's answer broke off");
-                    let mut trailers = HeaderMap::new();
-                    // Its text is a header's value as it stands.
-                    let _ = Status::from(self.broken).add_header(&mut trailers);
-                    Frame::trailers(trailers)
+                    leader_changed()
                 }
-                None => return Poll::Ready(None),
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending => {
+                    ready!(self.replaced.as_mut().poll(context));
+                    leader_changed()
+                }
             };
             self.is_over = true;
             return Poll::Ready(Some(Ok(trailers)));
@@ -93,7 +105,7 @@ where
 
 #[cfg(test)]
 mod tests {
-    use futures_util::{FutureExt, stream};
+    use futures_util::{FutureExt, future, stream};
     use http_body_util::{BodyExt, StreamBody};
 
     use super::*;
@@ -106,7 +118,7 @@ mod tests {
         let wire = Bytes::from([ANSWER, ANSWER, &ANSWER[..7]].concat());
         let frames = [Ok(Frame::data(wire.slice(..3))), Ok(Frame::data(wire.slice(3..))), Err("reset")];
         let answers = StreamBody::new(stream::iter(frames));
-        let passed = Passed::new(answers, mpsc::channel(1).0, EtcdError::LeaderChanged);
+        let passed = Passed::new(answers, mpsc::channel(1).0, future::pending().boxed());
         let heard = passed.collect().now_or_never().unwrap().unwrap();
         let status = Status::from_header_map(heard.trailers().unwrap()).unwrap();
         assert_eq!(status.message(), EtcdError::LeaderChanged.text());
@@ -118,7 +130,7 @@ mod tests {
         let answer = || Ok::<_, Status>(Frame::data(Bytes::from_static(ANSWER)));
         let (turns, mut given) = mpsc::channel(1);
         let answers = StreamBody::new(stream::iter([answer(), answer()]));
-        let mut passed = Passed::new(answers, turns, EtcdError::LeaderChanged);
+        let mut passed = Passed::new(answers, turns, future::pending().boxed());
         let mut next = || passed.frame().now_or_never().unwrap().is_some();
         assert!(next() && given.try_recv().is_err(), "the client may still have to take the first one");
         assert!(next() && given.try_recv().is_ok());
