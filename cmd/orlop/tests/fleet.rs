@@ -570,7 +570,59 @@ async fn a_leader_that_stops_keeps_the_lead_for_what_it_has_begun() {
 async fn a_leader_that_is_replaced_while_it_stops_has_not_failed() {
     let cluster = Cluster::start();
     let [mut leader, other] = members_with(&cluster, ["a", "b"], &["--leader-lease=1s"]).await;
-    let mut client = Grpc::new(leader.connect().await);
+    let writing = begin_a_write(&leader).await;
+    leader.program.signal(Signal::TERM);
+    while !other.leads().await {
+        pause().await;
+    }
+    // On a slow machine it has given the call up by now.
+    drop(writing.await);
+    let (code, log) = leader.program.wait();
+    assert_eq!(code, Some(0), "{log}");
+}
+
+/// As when the nodes of both are drained at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_stops_finds_the_next_leader_for_what_it_has_begun() {
+    // On a machine that stands still it gives the call up too, but hardly each time.
+    const TRIES: usize = 5;
+    let mut given_up = Vec::new();
+    while given_up.len() < TRIES {
+        let cluster = Cluster::start();
+        let [mut leader, mut stops, next] = members_with(&cluster, ["a", "b", "c"], &[PATIENT]).await;
+        let writing = begin_a_write(&stops).await;
+        stops.program.signal(Signal::TERM);
+        stops.program.log_line("asked to stop");
+        leader.program.signal(Signal::TERM);
+        leader.program.wait();
+        match writing.await {
+            Ok(()) => return assert!(get(&next.connect().await, "k").await.is_some()),
+            Err(error) => given_up.push(error),
+        }
+    }
+    panic!("it was begun, and given up each time: {given_up:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_alarm_is_cleared_under_the_member_id_of_the_leader_before() {
+    let cluster = Cluster::start();
+    let [mut leader, next] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let channel = next.connect().await;
+    let mut maintenance = MaintenanceClient::new(channel.clone());
+    let raise = AlarmRequest { action: 1, member_id: 0, alarm: 1 };
+    let member_id = maintenance.alarm(raise).await.unwrap().into_inner().alarms[0].member_id;
+    leader.program.signal(Signal::TERM);
+    leader.program.wait();
+    while !next.leads().await {
+        pause().await;
+    }
+    maintenance.alarm(AlarmRequest { action: 2, member_id, ..raise }).await.unwrap();
+    put(&channel, "k", "1").await.unwrap();
+}
+
+/// A write of the key `k` that the server has begun. Its message is sent when the answer is waited for.
+async fn begin_a_write(server: &Member) -> impl Future<Output = Result<(), Status>> + use<> {
+    let mut client = Grpc::new(server.connect().await);
     let (send, late) = tokio::sync::oneshot::channel();
     let writing = tokio::task::spawn(async move {
         client.ready().await.unwrap();
@@ -578,18 +630,14 @@ async fn a_leader_that_is_replaced_while_it_stops_has_not_failed() {
         let codec = ProstCodec::<PutRequest, PutResponse>::default();
         client.client_streaming(message, "/etcdserverpb.KV/Put".parse().unwrap(), codec).await
     });
-    while leader.metric(PUTS_BEGUN) != Some(1) {
+    while server.metric(PUTS_BEGUN) != Some(1) {
         pause().await;
     }
-    leader.program.signal(Signal::TERM);
-    while !other.leads().await {
-        pause().await;
+    async move {
+        // Nobody takes it where the call was given up.
+        let _ = send.send(PutRequest { key: "k".into(), ..PutRequest::default() });
+        writing.await.unwrap().map(drop)
     }
-    // On a slow machine it has given the call up by now.
-    let _ = send.send(PutRequest { key: "k".into(), ..PutRequest::default() });
-    drop(writing.await.unwrap());
-    let (code, log) = leader.program.wait();
-    assert_eq!(code, Some(0), "{log}");
 }
 
 /// Asks a leader to stop while it writes for longer than others wait for one that is silent: the error of what it did not do.

@@ -302,6 +302,12 @@ impl Store {
         self.ownership.run(from_leader, to_leader).await;
     }
 
+    /// For a process whose [`Candidate`] was dropped: keeps [`Store::leader`] up to date, and writes nothing. Returns at once where
+    /// this process leads, and else never. Cancel-safe.
+    pub async fn look_for_leaders(&self) {
+        self.ownership.opening.look_for_leaders().await;
+    }
+
     /// Has the candidate look at the log at once: there is reason to believe that the leader has gone.
     pub fn look_now(&self) {
         self.role.look_now();

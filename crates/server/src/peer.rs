@@ -377,6 +377,13 @@ fn peers_of(
         }
         Some(Peer { name: name.clone(), term: epoch.0, url: peer_url.clone() })
     };
+    let (shutdown, looks, until) = (supervisor.shutdown().clone(), store.clone(), drained.clone());
+    // A process that stops does not stand for election any more, which is how it learned who leads.
+    let looking = async move {
+        shutdown.begun().await;
+        let _ = until.or(looks.look_for_leaders()).await;
+    };
+    supervisor.spawn("last leaders", TaskKind::Essential, forever(looking));
     let mut leader = store.leader();
     let (peers, known) = watch::channel(peer_of(&leader.borrow_and_update()));
     let drained = drained.clone();

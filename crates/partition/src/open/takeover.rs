@@ -117,11 +117,33 @@ impl Opening {
                 Err(ReadFailure::Unavailable(error)) => debug!(error, "looking for a leader failed"),
                 Err(failure) => return Err(failure.into()),
             }
-            let clock = &self.world.clock;
-            tokio::select! {
-                () = clock.sleep_until(clock.now() + lease.look()) => {}
-                () = self.role.asked_to_look() => {}
+            self.next_look(lease).await;
+        }
+    }
+
+    /// Completes when it is time to look at the log again.
+    async fn next_look(&self, lease: LeaderLease) {
+        let clock = &self.world.clock;
+        tokio::select! {
+            () = clock.sleep_until(clock.now() + lease.look()) => {}
+            () = self.role.asked_to_look() => {}
+        }
+    }
+
+    /// Tells this process of each new leader, without ever becoming one. Returns only where there is no other one to look for.
+    pub(super) async fn look_for_leaders(&self) {
+        let Some(lease) = self.leadership.lease().filter(|_| !self.role.leads()) else { return };
+        let mut known = Slot(0);
+        loop {
+            let look = async {
+                let (slot, record) = self.newest(PartitionId::SYSTEM, known).await?;
+                known = slot;
+                self.tell_of(&record).await
+            };
+            if let Err(error) = look.await {
+                debug!(%error, "looking for a leader failed");
             }
+            self.next_look(lease).await;
         }
     }
 

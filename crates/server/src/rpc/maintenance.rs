@@ -72,6 +72,8 @@ impl MaintenanceService {
         system.confirm().await.map_err(|error| failure::read(error.into()))?;
         let own = self.0.config.member_id;
         let member = |alarm: Alarm| AlarmMember { member_id: own, alarm: alarm as i32 };
+        // An alarm belongs to the member that raised it. In a fleet it is listed as the leader's, who may be another one by now.
+        let names_its_member = [0, own].contains(&request.member_id) || self.0.peers.is_some();
         let named = u8::try_from(request.alarm).ok().and_then(Alarm::from_number);
         let action = AlarmAction::try_from(request.action);
         match (action.map_err(|_| Status::invalid_argument("unknown alarm action"))?, named) {
@@ -83,10 +85,7 @@ impl MaintenanceService {
                 system.raise(alarm).await.map_err(failure::system)?;
                 Ok(vec![member(alarm)])
             }
-            // An alarm belongs to the member that raised it; here there is this one.
-            (AlarmAction::Deactivate, Some(alarm))
-                if system.is_raised(alarm) && [0, own].contains(&request.member_id) =>
-            {
+            (AlarmAction::Deactivate, Some(alarm)) if system.is_raised(alarm) && names_its_member => {
                 system.clear(alarm).await.map_err(failure::system)?;
                 Ok(vec![member(alarm)])
             }
