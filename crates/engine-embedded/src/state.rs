@@ -27,7 +27,7 @@ pub(crate) const APPLY_STEP: usize = 512;
 pub(crate) const CHANGES_KEPT: usize = 4096;
 /// Different pairs of a segment's `deletions` that are told apart; more are counted together.
 const DELETION_SPANS_MAX: usize = 4096;
-/// With so many retired segments open for snapshots, none is rewritten that gives nothing back by itself: the store would double.
+/// With so many retired segments open for snapshots, none is rewritten that gives little or nothing back by itself: the store would double.
 const RETIRED_OPEN_MAX: usize = 4;
 
 /// What is shared under the lock.
@@ -292,10 +292,14 @@ impl State {
         let complete =
             || self.segments.iter().filter(|(_, segment)| segment.sealed && segment.retired.is_none());
         let deletion_bytes: u64 = complete().map(|(_, segment)| segment.deletion_bytes).sum();
-        let is_worth =
-            deletion_bytes > self.total_bytes / 10 + segment_bytes && self.retired < RETIRED_OPEN_MAX;
+        let is_worth = deletion_bytes > self.total_bytes / 10 + segment_bytes && !self.keeps_many_retired();
         let (&oldest, _) = complete().next()?;
         (is_worth && complete().all(|(_, segment)| segment.may_be_rewritten())).then_some(oldest)
+    }
+
+    /// Whether snapshots keep [`RETIRED_OPEN_MAX`] files that were rewritten.
+    pub(crate) fn keeps_many_retired(&self) -> bool {
+        self.retired >= RETIRED_OPEN_MAX
     }
 
     /// Counts the record of a deletion in its segment.

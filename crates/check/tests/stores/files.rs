@@ -20,9 +20,10 @@ async fn a_record_that_cannot_be_read_hides_no_other() {
     let temp = tempfile::tempdir().unwrap();
     let settings = Config { segment_bytes: 4096, reserve_bytes: 0, ..Config::new(temp.path()) };
     let engine = EmbeddedEngine::open(settings.clone()).unwrap();
-    for (key, value) in &records.0 {
+    // Not a frame for each, which a reclaim would rewrite.
+    for some in Vec::from_iter(&records.0).chunks(6) {
         let mut batch = Batch::new();
-        batch.put(key.clone(), value.clone());
+        some.iter().for_each(|&(key, value)| batch.put(key.clone(), value.clone()));
         engine.commit(batch).await.unwrap();
     }
     // A reclaim waits for the hints that are being written: a segment without one is read when the directory is

@@ -190,6 +190,37 @@ async fn reclaim_gives_back_what_is_dead() {
     assert_eq!(usage.live_bytes, reopened.live_bytes);
 }
 
+/// Some thirty segments, of each of which a sixteenth is dead.
+async fn with_little_dead() -> EmbeddedEngine {
+    let config = Config { segment_bytes: 64 << 10, ..small() };
+    let engine = EmbeddedEngine::open_on(config, Arc::new(SimFs::default())).unwrap();
+    for number in 0..128 {
+        let mut batch = put("overwritten", vec![7; 1000]);
+        (0..15).for_each(|part| batch.put(format!("key {number} {part}"), vec![7; 1000]));
+        engine.commit(batch).await.unwrap();
+    }
+    engine
+}
+
+#[tokio::test]
+async fn on_request_also_less_than_a_tenth_is_given_back_and_nothing_is_rewritten_for_nothing() {
+    let engine = with_little_dead().await;
+    engine.reclaim().await.unwrap();
+    let (usage, retired) = (engine.usage(), engine.stats().segments_retired);
+    assert!(usage.total_bytes < usage.live_bytes * 102 / 100, "{usage:?}");
+    engine.reclaim().await.unwrap();
+    assert_eq!(engine.stats().segments_retired, retired);
+    assert_eq!(dump(&engine).await.len(), 128 * 15 + 1);
+}
+
+#[tokio::test]
+async fn a_store_does_not_double_for_less_than_a_tenth_while_a_snapshot_keeps_its_files() {
+    let engine = with_little_dead().await;
+    let _snapshot = engine.snapshot().await.unwrap();
+    engine.reclaim().await.unwrap();
+    assert_eq!(engine.stats().segments_retired, 4);
+}
+
 #[tokio::test]
 async fn near_a_quota_what_is_dead_is_given_back_unasked_before_it_is_a_third() {
     const QUOTA: u64 = 1 << 20;

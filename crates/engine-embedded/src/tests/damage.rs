@@ -17,9 +17,14 @@ use crate::{Config, EmbeddedEngine, OpenError};
 async fn filled() -> (SimFs, Vec<(Bytes, Bytes)>) {
     let fs = SimFs::default();
     let engine = open(&fs).unwrap();
-    for number in 0..60u8 {
-        let len = if number.is_multiple_of(3) { 20 } else { 700 };
-        engine.commit(put(&format!("key {number:03}"), vec![number; len])).await.unwrap();
+    // Six in a frame: with more frames than that a reclaim would rewrite the segments.
+    for first in (0..72u8).step_by(6) {
+        let mut batch = Batch::new();
+        for number in first..first + 6 {
+            let len = if number.is_multiple_of(3) { 20 } else { 700 };
+            batch.put(format!("key {number:03}"), vec![number; len]);
+        }
+        engine.commit(batch).await.unwrap();
     }
     let records = dump(&engine).await;
     // A reclaim writes the hints that wait.

@@ -24,8 +24,23 @@ const STEP_BYTES: usize = 256 << 10;
 const STEP_RECORDS: usize = 512;
 /// What a step may leave unused at the end of a segment: values are copied as a whole.
 const UNUSED_BYTES: u64 = 8 * STEP_BYTES as u64;
-/// A segment is worth rewriting on request when at least one part in this many of it is not needed.
-const WORTH_DIVISOR: u64 = 10;
+
+/// How much of a segment has to be dead for it to be rewritten: one part in this many.
+#[derive(Clone, Copy)]
+enum Worth {
+    /// Where nobody has asked for it, or the copies would take more space than they give back for now.
+    Tenth = 10,
+    /// On request. Of small objects that were only created, the log that a compaction frees is less than a tenth.
+    Fiftieth = 50,
+}
+
+impl Worth {
+    /// Whether rewriting a segment gives back enough. What every segment needs for itself does not count.
+    fn is_given_back(self, len: u64, needed: u64) -> bool {
+        let own = (4 * FRAME_HEADER_LEN + record_len(0, 0)) as u64;
+        len.saturating_sub(needed + own) > len / self as u64
+    }
+}
 
 /// How the rewriting of a segment ended.
 #[derive(Debug)]
@@ -54,7 +69,8 @@ impl Upkeep {
             if !full && !self.shared.state.read().wants_reclaim(&self.shared.config) {
                 return;
             }
-            let Some(victim) = self.worst(u32::MAX).or_else(|| self.keeps_deletions(u32::MAX)) else {
+            let Some(victim) = self.worst(u32::MAX, Worth::Tenth).or_else(|| self.keeps_deletions(u32::MAX))
+            else {
                 self.shared.state.write().found_nothing_to_rewrite();
                 return;
             };
@@ -69,7 +85,7 @@ impl Upkeep {
         }
     }
 
-    /// Rewrites every segment of which a tenth or more is not needed, once, and writes the hints of the others. Damage is told
+    /// Rewrites every segment of which a fiftieth or more is not needed, once, and writes the hints of the others. Damage is told
     /// once, whoever found it.
     pub(super) fn reclaim_all(&self) -> Result<(), ReadError> {
         let done = self.rewrite_all();
@@ -88,12 +104,12 @@ impl Upkeep {
         // What the disk could not read a while ago it may read now: a path to it may have been away.
         self.shared.state.write().segments.values_mut().for_each(|segment| segment.unreadable = false);
         let active = {
-            let state = self.shared.state.read();
+            let (worth, state) = (self.worth_on_request(), self.shared.state.read());
             state
                 .segments
                 .iter()
                 .find(|(_, segment)| !segment.sealed)
-                .is_some_and(|(&id, segment)| is_worth(segment.len, state.needed(id)))
+                .is_some_and(|(&id, segment)| worth.is_given_back(segment.len, state.needed(id)))
         };
         if active {
             match self.ask(|answer| Request::Roll { answer }) {
@@ -102,9 +118,16 @@ impl Upkeep {
                 Err(error) => return Err(read_error(&error)),
             }
         }
-        self.rewrite_each(|last| self.worst(last))?;
+        self.rewrite_each(|last| self.worst(last, self.worth_on_request()))?;
         // Also what that has copied deletions to.
         self.rewrite_each(|last| self.keeps_deletions(last))
+    }
+
+    fn worth_on_request(&self) -> Worth {
+        match self.is_full() || self.shared.state.read().keeps_many_retired() {
+            true => Worth::Tenth,
+            false => Worth::Fiftieth,
+        }
     }
 
     /// Rewrites what `next` names of the segments up to the one that is the last now.
@@ -138,19 +161,19 @@ impl Upkeep {
 
     /// The complete segment, up to `last`, of which the largest part is not needed, if that is worth the work. On
     /// a full disk only one whose copies fit into the space that is left: half a copy would free nothing.
-    fn worst(&self, last: u32) -> Option<u32> {
+    fn worst(&self, last: u32, worth: Worth) -> Option<u32> {
         if !self.is_full() {
-            return self.worst_within(last, u64::MAX).map(|(id, _)| id);
+            return self.worst_within(last, worth, u64::MAX).map(|(id, _)| id);
         }
-        if let Some((id, _)) = self.worst_within(last, self.copy_room()) {
+        if let Some((id, _)) = self.worst_within(last, worth, self.copy_room()) {
             return Some(id);
         }
-        let (id, needed) = self.worst_within(last, u64::MAX)?;
+        let (id, needed) = self.worst_within(last, worth, u64::MAX)?;
         self.take_copy_room(needed).then_some(id)
     }
 
     /// That segment, and what is needed of it, among those of which no more than `needed_max` bytes are.
-    fn worst_within(&self, last: u32, needed_max: u64) -> Option<(u32, u64)> {
+    fn worst_within(&self, last: u32, worth: Worth, needed_max: u64) -> Option<(u32, u64)> {
         let ids = self.shared.state.read().existing();
         let mut worst: Option<(u64, u32, u64)> = None;
         for id in ids.into_iter().filter(|&id| id <= last) {
@@ -162,7 +185,7 @@ impl Upkeep {
             let is_worse = |needed: u64| {
                 // In thousandths, so that an old segment goes before a slightly worse new one.
                 let part = needed * 1000 / segment.len.max(1);
-                let may_be = is_worth(segment.len, needed) && with_frames(needed) <= needed_max;
+                let may_be = worth.is_given_back(segment.len, needed) && with_frames(needed) <= needed_max;
                 (may_be && worst.is_none_or(|(least, ..)| part < least)).then_some((part, id, needed))
             };
             // What lives rules most out: to weigh the deletions takes thousands of look-ups.
@@ -372,12 +395,6 @@ fn check_records(frame: &Frame<'_>) -> Result<(), WalkError> {
 /// What copies of so many bytes take.
 fn with_frames(needed: u64) -> u64 {
     needed + needed / 64
-}
-
-/// Whether rewriting a segment gives back enough. What every segment needs for itself does not count.
-fn is_worth(len: u64, needed: u64) -> bool {
-    let own = (4 * FRAME_HEADER_LEN + record_len(0, 0)) as u64;
-    len.saturating_sub(needed + own) > len / WORTH_DIVISOR
 }
 
 #[cfg(test)]
