@@ -284,4 +284,4 @@ groups:
           severity: warning
         annotations:
           summary: "The threads of {{ $labels.instance }} are busy {{ $value | humanizePercentage }} of the time"
-          description: "Requests wait for a thread. Give it more cores, or start more servers on TiKV."
+          description: "Requests wait for a thread. Give it more cores (and --worker-threads, if that is set), or start more servers on TiKV."

@@ -137,6 +137,7 @@ fn written(config: &Config) -> Vec<OsString> {
         ("history-bytes", config.history_bytes_max.to_string()),
         ("cache-bytes", config.cache_bytes_max.to_string()),
         ("scrub-bytes-per-second", config.scrub_bytes_per_sec.to_string()),
+        ("worker-threads", config.worker_threads.map_or(0, usize::from).to_string()),
         ("log-format", format.to_owned()),
         ("enable-distributed-tracing", config.tracing.is_on.to_string()),
         ("distributed-tracing-address", config.tracing.address.clone()),

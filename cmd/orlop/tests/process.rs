@@ -1,5 +1,6 @@
 //! The program as a user or a service manager meets it: what it prints, and the code that it ends with.
 
+mod clients;
 mod program;
 
 use std::net::TcpListener;
@@ -63,6 +64,16 @@ fn with_json_every_line_is_an_object_and_standard_output_stays_empty() {
     let (code, log) = server.end();
     assert_eq!((code, stdout.as_str()), (Some(0), ""));
     assert!(log.lines().all(|line| line.starts_with('{') && line.ends_with('}')), "{log}");
+}
+
+#[test]
+fn it_has_as_many_threads_as_it_is_told_or_one_for_each_core() {
+    let cores = std::thread::available_parallelism().unwrap().get();
+    for (told, threads) in [(0, cores), (cores + 1, cores + 1)] {
+        let mut server = Program::start(&["--engine=memory", FREE_PORT, &format!("--worker-threads={told}")]);
+        let (_, metrics) = clients::http(&server.address(), "/metrics");
+        assert!(metrics.contains(&format!("\norlop_runtime_workers {threads}\n")), "{metrics}");
+    }
 }
 
 #[test]

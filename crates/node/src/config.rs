@@ -19,6 +19,7 @@ mod tls;
 mod url;
 mod values;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -91,6 +92,8 @@ pub struct Config {
     pub cache_bytes_max: u64,
     /// With so many bytes a second the store is gone through to look for damage; 0: not at all.
     pub scrub_bytes_per_sec: u64,
+    /// Threads that run tasks; none: one for each core.
+    pub worker_threads: Option<NonZeroUsize>,
     /// Who may read and write which keys; none: whoever is let in, everything.
     pub client_permissions_file: Option<PathBuf>,
     /// What clients may take up.

@@ -42,9 +42,13 @@ pub enum RunError {
     Failed(#[from] Failure),
 }
 
-/// Runs `work` on a runtime with a thread for each core, to its end.
-pub fn block_on<T>(work: impl Future<Output = Result<T, RunError>>) -> Result<T, RunError> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+/// Runs `work` to its end, on a runtime with the threads that `config` asks for.
+pub fn block_on<T>(config: &Config, work: impl Future<Output = Result<T, RunError>>) -> Result<T, RunError> {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    if let Some(threads) = config.worker_threads {
+        runtime.worker_threads(threads.get());
+    }
+    let runtime = runtime.enable_all().build()?;
     let done = runtime.block_on(work);
     runtime.shutdown_timeout(LEFTOVERS_TIME_MAX);
     done

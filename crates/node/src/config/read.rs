@@ -244,6 +244,7 @@ fn unset() -> Config {
         history_bytes_max: 0,
         cache_bytes_max: 0,
         scrub_bytes_per_sec: 0,
+        worker_threads: None,
         client_permissions_file: None,
         client_limits: ClientLimits::default(),
         log: LogConfig { level: Level::INFO, format: LogFormat::Human },

@@ -1,3 +1,4 @@
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use layout::KeySpace;
@@ -27,6 +28,8 @@ const INFLIGHT_BYTES_MIN: u64 = 128 << 20;
 const MEMORY_BYTES_MAX: u64 = 1 << 40;
 /// Above it clients would notice.
 const SCRUB_BYTES_MAX: u64 = 1 << 30;
+/// More than a machine has cores.
+const THREADS_MAX: usize = 1024;
 /// No partition reaches it.
 const SPLIT_ABOVE_MAX: u64 = 1_000_000_000;
 
@@ -672,6 +675,20 @@ pub(crate) static SETTINGS: &[Setting] = &[
                  half an hour. 0 turns it off; [`orlop check --endpoints`](checking.md) looks at once.",
         set: |config, value| {
             values::number(value, 0..=SCRUB_BYTES_MAX).map(|bytes| config.scrub_bytes_per_sec = bytes)
+        },
+    },
+    Setting {
+        name: "worker-threads",
+        value: "COUNT",
+        default: "0",
+        family: Family::Own,
+        summary: "Threads that serve requests (0: one for each core)",
+        detail: "Up to 1024. The embedded engine has two more of its own. Fewer threads take less CPU for the same work, and can \
+                 do less at most ([measured](performance.md#threads)): name a number where the cores are shared with others, \
+                 as in a pod without a limit on its CPU.",
+        set: |config, value| {
+            values::number(value, 0..=THREADS_MAX)
+                .map(|count| config.worker_threads = NonZeroUsize::new(count))
         },
     },
     Setting {

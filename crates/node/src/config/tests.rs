@@ -191,6 +191,7 @@ fn every_setting_can_be_given_in_all_three_ways() {
         ("history-bytes", "1"),
         ("cache-bytes", "2"),
         ("scrub-bytes-per-second", "3"),
+        ("worker-threads", "3"),
     ]);
     for setting in SETTINGS.iter().filter(|setting| setting.name != "config-file") {
         let value = examples[setting.name];
