@@ -5,6 +5,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use base::Clock;
+
+use crate::connection::Error;
+
 /// What a process has used so far, and what it holds now.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cost {
@@ -67,6 +71,33 @@ pub(crate) fn of_all(pids: &[u32]) -> io::Result<Cost> {
     Ok(all)
 }
 
+/// Who has written less has put off nothing that would show.
+const BUSY_BYTES_MIN: u64 = 8 << 20;
+/// Longer than the second for which the embedded engine waits for a pause before it writes the hints of full files.
+const REST: Duration = Duration::from_millis(1250);
+const RESTS_MAX: usize = 16;
+
+/// Waits until what was put off during work is done: until nothing more is `written`, of which there was so much `before` it. For
+/// 20 s at most.
+pub(crate) async fn until_at_rest(
+    clock: &dyn Clock,
+    before: u64,
+    written: impl Fn() -> Result<u64, Error>,
+) -> Result<(), Error> {
+    let mut last = written()?;
+    if last.saturating_sub(before) < BUSY_BYTES_MIN {
+        return Ok(());
+    }
+    for _ in 0..RESTS_MAX {
+        clock.sleep_until(clock.now() + REST).await;
+        let now = written()?;
+        if std::mem::replace(&mut last, now) == now {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Lets the peak of resident memory begin anew. Where that is not allowed, the peak since the start stays.
 pub(crate) fn forget_peak(pids: &[u32]) {
     for pid in pids {
@@ -107,7 +138,28 @@ fn number(field: Option<&&str>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::pin::pin;
+
+    use base::ManualClock;
+    use futures_util::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn who_has_written_much_is_waited_for_until_it_writes_no_more() {
+        let (clock, written) = (ManualClock::default(), Cell::new(BUSY_BYTES_MIN));
+        assert!(until_at_rest(&clock, 1, || Ok(written.get())).now_or_never().is_some(), "it was too little");
+        let mut waiting = pin!(until_at_rest(&clock, 0, || Ok(written.get())));
+        let mut is_over_after = |bytes: u64| {
+            written.set(written.get() + bytes);
+            clock.advance(REST);
+            waiting.as_mut().now_or_never().is_some()
+        };
+        assert!(!is_over_after(0), "it has only begun to wait");
+        assert!(!is_over_after(4096));
+        assert!(is_over_after(0));
+    }
 
     #[test]
     fn a_process_has_a_cost_and_one_that_is_gone_has_none() {

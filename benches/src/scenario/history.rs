@@ -46,13 +46,18 @@ pub(super) async fn expiry(
     }
     // Half of the time again behind the expiry.
     let pace = Pace { clients: UPDATE_CLIENTS, time: quiet + after / 2, rate: Some(UPDATES_PER_SEC) };
-    let driven = stage.measure(row, updating(stage, &others, pace)).await?;
+    let (updates, link, mut left) = (updating(stage, &others, pace), stage.link.clone(), 0);
+    let work = async {
+        let driven = updates.await?;
+        // What is put off until then is not felt.
+        left = count(&link, EVENTS).await?;
+        Ok(driven)
+    };
+    let driven = stage.measure(row, work).await?;
     let due = usize::try_from(quiet.as_secs())?;
     if let Some(driven) = driven {
         worst(stage, row, &driven, due);
     }
-    // What is put off until then is not felt.
-    let left = count(&stage.link, EVENTS).await?;
     stage.extra(row, "keys left when the updates end", left as f64);
     let deadline = granted + after * EXPIRY_WAITS;
     while count(&stage.link, EVENTS).await? > 0 && SystemClock.now() < deadline {

@@ -215,38 +215,54 @@ const FILL_OBJECTS: u64 = 100;
 /// And how many such transactions are in flight.
 const FILL_CLIENTS: usize = 8;
 
-/// Writes objects, fast, without measuring.
+/// Writes objects, fast, without measuring, and waits for what the system has put off meanwhile.
 pub(super) async fn fill(
     stage: &Stage<'_>,
     kind: Kind,
     count: u64,
     value_bytes: usize,
 ) -> Result<Rc<Objects>, Error> {
-    let objects = Objects::none(kind, value_bytes);
-    let filled = objects.clone();
-    let large = stage.running.system.has_large_transactions();
-    let step = if large { FILL_OBJECTS } else { 1 };
+    let (objects, written) = (Objects::none(kind, value_bytes), stage.written()?);
+    match stage.running.system.has_large_transactions() {
+        true => create_together(stage, &objects, count).await?,
+        false => create_each(stage, &objects, count).await?,
+    }
+    stage.rest(written).await?;
+    Ok(objects)
+}
+
+/// Creates objects as kube-apiserver does, until there are so many.
+pub(super) async fn create_each(stage: &Stage<'_>, objects: &Rc<Objects>, count: u64) -> Result<(), Error> {
+    let objects = objects.clone();
     let operation = move |turn: Turn| {
-        let objects = filled.clone();
+        let objects = objects.clone();
+        async move {
+            match objects.next.get() < count {
+                true => objects.create(&turn, 0).await.map(|_| Some(1)),
+                false => Ok(None),
+            }
+        }
+    };
+    drive(&stage.link, Pace::full(MANY, stage.scale.scenario_time_max), operation).await.map(drop)
+}
+
+async fn create_together(stage: &Stage<'_>, objects: &Rc<Objects>, count: u64) -> Result<(), Error> {
+    let objects = objects.clone();
+    let operation = move |turn: Turn| {
+        let objects = objects.clone();
         async move {
             if objects.next.get() >= count {
                 return Ok(None);
             }
-            if !large {
-                objects.create(&turn, 0).await?;
-                return Ok(Some(1));
-            }
-            let from = objects.take(step);
-            let numbers = from..count.min(from + step);
+            let from = objects.take(FILL_OBJECTS);
+            let numbers = from..count.min(from + FILL_OBJECTS);
             let puts = numbers.clone().map(|number| (objects.kind.key(number), objects.value.clone()));
             let revision = Objects::txn(&turn, requests::fill(puts)).await?;
             numbers.for_each(|number| objects.set(number, revision));
-            Ok(Some(step))
+            Ok(Some(FILL_OBJECTS))
         }
     };
-    let clients = if large { FILL_CLIENTS } else { MANY };
-    drive(&stage.link, Pace::full(clients, stage.scale.scenario_time_max), operation).await?;
-    Ok(objects)
+    drive(&stage.link, Pace::full(FILL_CLIENTS, stage.scale.scenario_time_max), operation).await.map(drop)
 }
 
 /// Creates, updates, reads and deletes.

@@ -3,6 +3,7 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use base::SystemClock;
 use proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
 
 use super::{Rows, Scale, Scenario};
@@ -90,7 +91,18 @@ impl<'s> Stage<'s> {
         self.rows.want(row)
     }
 
-    /// Does the work and takes the costs before and after. Returns what was driven, or nothing where the system does
+    /// The bytes that the servers and this process have written so far.
+    pub(crate) fn written(&self) -> Result<u64, Error> {
+        let servers = self.running.cost()?.unwrap_or_default();
+        Ok(servers.written_bytes + cost::of(std::process::id())?.written_bytes)
+    }
+
+    /// Waits for what was put off since so much was [`Stage::written`].
+    pub(crate) async fn rest(&self, written: u64) -> Result<(), Error> {
+        cost::until_at_rest(&SystemClock, written, || self.written()).await
+    }
+
+    /// Does the work and takes the costs before it, and when what it has put off is done too. Returns what was driven, or nothing where the system does
     /// not have such a call or does not come to its end. A row that nobody wants is worked for what it leaves, and not kept.
     pub(crate) async fn measure(
         &mut self,
@@ -100,7 +112,7 @@ impl<'s> Stage<'s> {
         cost::forget_peak(&self.running.pids());
         let own_pid = std::process::id();
         let (server, store, own) = (self.running.cost()?, self.running.store_cost()?, cost::of(own_pid)?);
-        let each = self.running.costs()?;
+        let (each, written) = (self.running.costs()?, self.written()?);
         let profiles = self.profiles.as_deref().filter(|_| self.wants(row));
         let profile = profiles.map(|dir| Profile::begin(dir, row, &self.running.pids())).transpose()?;
         let limit = self.scale.row_time_max.max(self.scale.phase * 2);
@@ -116,6 +128,7 @@ impl<'s> Stage<'s> {
             }
             Ok(Err(error)) => return Err(error),
         };
+        self.rest(written).await?;
         let (server_now, store_now, own_now) =
             (self.running.cost()?, self.running.store_cost()?, cost::of(own_pid)?);
         let each_now = self.running.costs()?;

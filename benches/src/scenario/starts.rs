@@ -8,7 +8,7 @@ use proto::etcdserverpb::{
 };
 
 use super::Stage;
-use super::objects::fill;
+use super::objects::{Objects, create_each};
 use crate::connection::Error;
 use crate::drive::Driven;
 use crate::requests::PODS;
@@ -24,7 +24,8 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     if !stage.running.can_restart() || !stage.running.system.has_large_transactions() {
         return Ok(());
     }
-    fill(stage, PODS, keys, value_bytes).await?;
+    // One by one: etcd keeps its last 5,000 transactions in memory, and does them again after a kill, however large they are.
+    create_each(stage, &Objects::none(PODS, value_bytes), keys).await?;
     let filled = stage.running.cost()?.unwrap_or_default();
     for (row, kill) in [("start/killed", true), ("start/clean", false)] {
         let took = stage.restart(kill).await?;

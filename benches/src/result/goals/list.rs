@@ -78,9 +78,10 @@ pub(super) const GOALS: &[Goal] = &[
         number: |round| round.times("etcd", rate),
     },
     Goal {
-        what: "extra memory of a list or stream, × etcd's",
+        what: "extra memory of a stream, × etcd's",
         bound: AtMost(0.25),
-        is_for: |it| lists(it) && it.row.ends_with("/alone"),
+        // Pages often take etcd nothing that could be measured, and so give no ratio.
+        is_for: |it| is_of(it, &["stream/"]),
         number: |round| round.times("etcd", |it| it.rss_extra_mib),
     },
     Goal {
