@@ -283,7 +283,7 @@ pub(crate) fn listed(scenarios: &[Scenario]) -> String {
 }
 
 impl Scenario {
-    /// Who plays it unless systems are named: so that all of it takes an hour. kine would take minutes to be filled, and cannot
+    /// Who plays it unless systems are named: so that all of it takes an hour or so. kine would take minutes to be filled, and cannot
     /// keep the pace of the steady loads; most rows of a fleet would measure the TiKV server of the tests.
     pub(crate) fn systems(&self) -> Vec<System> {
         use System::{Etcd, Floor, Kine, Orlop, Tikv};
