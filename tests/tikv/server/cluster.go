@@ -20,6 +20,7 @@ type cluster struct {
 	stores  []uint64
 	clock   clock
 	gc      safePoints
+	locked  lockedKeys
 }
 
 func newCluster(data string, stores int) (*cluster, error) {
@@ -28,6 +29,9 @@ func newCluster(data string, stores int) (*cluster, error) {
 		return nil, fmt.Errorf("opening the data: %w", err)
 	}
 	c := &cluster{client: client, regions: regions}
+	if err := c.locked.load(client.MvccStore); err != nil {
+		return nil, err
+	}
 	c.stores, _, _, _ = testutils.BootstrapWithMultiStores(regions, stores)
 	for _, id := range c.stores {
 		// client-go finds a store by this; what clients are told is up to their entrance.

@@ -1,12 +1,13 @@
 package server
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"math"
 
+	"github.com/pingcap/kvproto/pkg/errorpb"
 	"github.com/pingcap/kvproto/pkg/kvrpcpb"
+	"github.com/pingcap/kvproto/pkg/metapb"
 	"github.com/tikv/client-go/v2/testutils"
 	"github.com/tikv/client-go/v2/tikvrpc"
 	"google.golang.org/grpc/codes"
@@ -52,46 +53,65 @@ func (c *cluster) timeToLive(key []byte) uint64 {
 	return 0
 }
 
-// KvScanLock keeps to the range and the limit, and tells how long locks live. The store would look at every record of the
-// region, which TiKV does not: a takeover would be timed by how much is stored.
-func (s *store) KvScanLock(ctx context.Context, r *kvrpcpb.ScanLockRequest) (*kvrpcpb.ScanLockResponse, error) {
+// regionOf is the region that a request names, or why this store does not answer for it.
+func (s *store) regionOf(ctx context.Context, of *kvrpcpb.Context) (*metapb.Region, *errorpb.Error, error) {
 	// Before the epoch is checked: if that is the client's then, it was so here.
-	region, _ := s.cluster.regions.GetRegion(r.Context.GetRegionId())
-	checked, err := s.KvBatchGet(ctx, &kvrpcpb.BatchGetRequest{Context: r.Context})
-	if err != nil || checked.RegionError != nil {
-		return &kvrpcpb.ScanLockResponse{RegionError: checked.GetRegionError()}, err
-	}
-	start, end := within(region, r.StartKey, r.EndKey)
-	if len(end) > 0 && bytes.Compare(start, end) >= 0 {
-		return &kvrpcpb.ScanLockResponse{}, nil
-	}
-	locks, err := s.cluster.client.MvccStore.ScanLock(start, end, r.MaxVersion)
-	if err != nil {
-		return nil, status.Error(codes.Internal, err.Error())
-	}
-	if r.Limit > 0 {
-		locks = locks[:min(len(locks), int(r.Limit))]
-	}
-	for _, lock := range locks {
-		lock.LockTtl = s.cluster.timeToLive(lock.Key)
-	}
-	return &kvrpcpb.ScanLockResponse{Locks: locks}, nil
+	region, _ := s.cluster.regions.GetRegion(of.GetRegionId())
+	checked, err := s.KvBatchGet(ctx, &kvrpcpb.BatchGetRequest{Context: of})
+	return region, checked.GetRegionError(), err
 }
 
-// KvResolveLock resolves the locks of many transactions one after another: the store takes one at a time.
-func (s *store) KvResolveLock(
-	ctx context.Context, r *kvrpcpb.ResolveLockRequest,
-) (*kvrpcpb.ResolveLockResponse, error) {
-	if len(r.TxnInfos) == 0 {
-		return send[kvrpcpb.ResolveLockResponse](ctx, s, tikvrpc.CmdResolveLock, r, r.Context)
+// KvScanLock keeps to the range and the limit, tells how long locks live, and looks at [lockedKeys] alone.
+func (s *store) KvScanLock(ctx context.Context, r *kvrpcpb.ScanLockRequest) (*kvrpcpb.ScanLockResponse, error) {
+	locked := &s.cluster.locked
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	region, refusal, err := s.regionOf(ctx, r.Context)
+	if err != nil || refusal != nil {
+		return &kvrpcpb.ScanLockResponse{RegionError: refusal}, err
 	}
-	response := &kvrpcpb.ResolveLockResponse{}
-	for _, txn := range r.TxnInfos {
-		one := &kvrpcpb.ResolveLockRequest{Context: r.Context, StartVersion: txn.Txn, CommitVersion: txn.Status}
-		answer, err := send[kvrpcpb.ResolveLockResponse](ctx, s, tikvrpc.CmdResolveLock, one, r.Context)
-		if err != nil || answer.RegionError != nil || answer.Error != nil {
-			return answer, err
+	start, end := within(region, r.StartKey, r.EndKey)
+	response := &kvrpcpb.ScanLockResponse{}
+	for _, key := range locked.between(start, end, func(startTS uint64) bool { return startTS <= r.MaxVersion }) {
+		if r.Limit > 0 && len(response.Locks) == int(r.Limit) {
+			break
+		}
+		locks, err := s.cluster.client.MvccStore.ScanLock(key, next(key), r.MaxVersion)
+		if err != nil {
+			return nil, status.Error(codes.Internal, err.Error())
+		}
+		for _, lock := range locks {
+			lock.LockTtl = s.cluster.timeToLive(key)
+			response.Locks = append(response.Locks, lock)
 		}
 	}
 	return response, nil
+}
+
+// KvResolveLock commits or rolls back all locks that the transactions have in the region, and looks at [lockedKeys] alone.
+func (s *store) KvResolveLock(
+	ctx context.Context, r *kvrpcpb.ResolveLockRequest,
+) (*kvrpcpb.ResolveLockResponse, error) {
+	locked := &s.cluster.locked
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	region, refusal, err := s.regionOf(ctx, r.Context)
+	if err != nil || refusal != nil {
+		return &kvrpcpb.ResolveLockResponse{RegionError: refusal}, err
+	}
+	txns := r.TxnInfos
+	if len(txns) == 0 {
+		txns = []*kvrpcpb.TxnInfo{{Txn: r.StartVersion, Status: r.CommitVersion}}
+	}
+	start, end := within(region, nil, nil)
+	for _, txn := range txns {
+		keys := locked.between(start, end, func(startTS uint64) bool { return startTS == txn.Txn })
+		for _, key := range keys {
+			if err := s.cluster.client.MvccStore.ResolveLock(key, next(key), txn.Txn, txn.Status); err != nil {
+				return nil, status.Error(codes.Internal, err.Error())
+			}
+		}
+		locked.release(keys, txn.Txn)
+	}
+	return &kvrpcpb.ResolveLockResponse{}, nil
 }

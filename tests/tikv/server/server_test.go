@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
@@ -297,15 +298,19 @@ func TestTimestampsRiseAlsoWhenTheClockIsMoved(t *testing.T) {
 	}
 }
 
-func TestADirectoryKeepsTheRecords(t *testing.T) {
+func TestADirectoryKeepsRecordsAndLocks(t *testing.T) {
 	options := Options{Data: t.TempDir()}
 	first := start(t, options)
 	first.put("a", "1")
+	first.lock(first.now(), "b")
 	first.server.Close()
 	// The directory is locked until the store lets go of it.
 	must(t, first.server.backend.(*cluster).client.Close())
 	second := start(t, options)
 	if response := second.get("a", second.now()); string(response.Value) != "1" {
 		t.Errorf("after a restart: %v", response)
+	}
+	if locked := second.lockedAt("b"); !slices.Equal(locked, []string{"b"}) {
+		t.Errorf("locked after a restart: %q", locked)
 	}
 }

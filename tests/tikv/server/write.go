@@ -19,17 +19,42 @@ func (s *store) KvPrewrite(ctx context.Context, r *kvrpcpb.PrewriteRequest) (*kv
 	}
 	request := *r
 	request.TryOnePc, request.UseAsyncCommit = false, false
-	return send[kvrpcpb.PrewriteResponse](ctx, s, tikvrpc.CmdPrewrite, &request, r.Context)
+	locked := &s.cluster.locked
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	response, err := send[kvrpcpb.PrewriteResponse](ctx, s, tikvrpc.CmdPrewrite, &request, r.Context)
+	if err == nil && response.RegionError == nil && len(response.Errors) == 0 {
+		for _, mutation := range r.Mutations {
+			if mutation.Op != kvrpcpb.Op_CheckNotExists {
+				locked.holders[string(mutation.Key)] = r.StartVersion
+			}
+		}
+	}
+	return response, err
 }
 
 func (s *store) KvCommit(ctx context.Context, r *kvrpcpb.CommitRequest) (*kvrpcpb.CommitResponse, error) {
-	return send[kvrpcpb.CommitResponse](ctx, s, tikvrpc.CmdCommit, r, r.Context)
+	locked := &s.cluster.locked
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	response, err := send[kvrpcpb.CommitResponse](ctx, s, tikvrpc.CmdCommit, r, r.Context)
+	if err == nil && response.RegionError == nil && response.Error == nil {
+		locked.release(r.Keys, r.StartVersion)
+	}
+	return response, err
 }
 
 func (s *store) KvBatchRollback(
 	ctx context.Context, r *kvrpcpb.BatchRollbackRequest,
 ) (*kvrpcpb.BatchRollbackResponse, error) {
-	return send[kvrpcpb.BatchRollbackResponse](ctx, s, tikvrpc.CmdBatchRollback, r, r.Context)
+	locked := &s.cluster.locked
+	locked.mu.Lock()
+	defer locked.mu.Unlock()
+	response, err := send[kvrpcpb.BatchRollbackResponse](ctx, s, tikvrpc.CmdBatchRollback, r, r.Context)
+	if err == nil && response.RegionError == nil && response.Error == nil {
+		locked.release(r.Keys, r.StartVersion)
+	}
+	return response, err
 }
 
 func (s *store) KvTxnHeartBeat(
