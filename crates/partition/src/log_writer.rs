@@ -296,7 +296,8 @@ pub(crate) async fn append_to_all(
     }
     let committed = match logs.first_mut().zip(batches.first()) {
         Some((first, &batch)) => first.offer(&slots, batch, class, writes).await,
-        None => Ok(()),
+        // Only a slot proves anything. A leader has the log of each partition that it has made, before that is known.
+        None => Err(AppendError::Deposed("another process has split the partitions".to_owned())),
     };
     if committed.is_ok() {
         logs.iter_mut().for_each(|log| log.advance(revision));

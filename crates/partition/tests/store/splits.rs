@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use layout::log::{Body, Epoch, PartitionId};
 use layout::map::{BadSplits, PartitionMap};
 use model::{KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
-use partition::{SplitFailure, Through};
+use partition::{SplitFailure, Through, TxnFailure};
 
 use crate::common::{Machine, delete_op, forgetful, key, put, put_op, retentive, settle, space};
 
@@ -217,6 +217,21 @@ async fn who_loaded_before_a_split_follows_it_and_takes_the_new_partition_over()
     assert!(owner.txn(put("z", "4")).await.is_err(), "it was taken over");
     assert!(owner.store.keys.split(key("u")).await.is_err());
     assert_eq!(follower.store.keys.split(key("u")).await, Ok(PartitionId(4)));
+}
+
+/// Who is overtaken at the end of its takeover still follows, and may hear of partitions before it finds that out.
+#[tokio::test]
+async fn an_overtaken_leader_writes_nothing_to_partitions_that_its_successor_has_made() {
+    let old = Machine::start(retentive()).await;
+    let new = old.rival().await.unwrap();
+    for border in ["m", "t"] {
+        new.store.keys.split(key(border)).await.unwrap();
+    }
+    old.store.keys.look_for_partitions(3).await.unwrap();
+    let success = ["n", "u"].map(|name| put_op(name, "1", LeaseId::NONE)).into();
+    let outcome = old.txn(Txn { success, ..Txn::default() }).await;
+    assert!(matches!(outcome, Err(TxnFailure::Unavailable(_))), "{outcome:?}");
+    assert!(keys_of(&new, ReadRevision::Latest).await.is_empty());
 }
 
 #[tokio::test]
