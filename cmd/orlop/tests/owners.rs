@@ -286,7 +286,7 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
     let members = spread_for_long(&cluster).await;
     let channel = members[0].connect().await;
     for key in KEYS {
-        // Heartbeats, and looks for them, come between some of the writes: the cheapest one tells what a write needs.
+        // Heartbeats, and looks for them, come between some of the writes: the median tells what a write needs.
         let mut costs = Vec::new();
         for _ in 0..20 {
             cluster.admin("/clear");
@@ -294,9 +294,10 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
             let calls: BTreeMap<String, u64> = serde_json::from_str(&cluster.admin("/counts")).unwrap();
             costs.push((calls.values().sum::<u64>(), calls));
         }
-        let (_, cheapest) = costs.into_iter().min().unwrap();
+        costs.sort();
+        let (_, median) = costs.swap_remove(costs.len() / 2);
         // All of its records lie in one region.
-        assert_eq!(cheapest, ["KvPrewrite", "KvCommit"].map(|call| (call.to_owned(), 1)).into(), "{key}");
+        assert_eq!(median, ["KvPrewrite", "KvCommit"].map(|call| (call.to_owned(), 1)).into(), "{key}");
     }
 }
 

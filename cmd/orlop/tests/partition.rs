@@ -234,7 +234,7 @@ mod fleet {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn leaders_that_die_while_they_split_lose_nothing_and_the_next_one_knows_the_split() {
+    async fn splits_that_are_asked_for_while_the_leader_dies_lose_no_write_and_are_as_they_were_told() {
         let cluster = Cluster::start();
         let mut members = members(&cluster, ["a", "b", "c"]).await;
         let channel = members[2].connect().await;
@@ -268,5 +268,50 @@ mod fleet {
         stop.store(true, Ordering::SeqCst);
         let written = futures_util::future::join_all(tasks).await;
         check(&channel, first, written.into_iter().map(Result::unwrap).collect()).await;
+    }
+
+    /// Kills the leader when the commit of a split has met this fault. Whether the next one finds the store split.
+    async fn is_split_by_a_leader_that_dies_at(fault: &str) -> bool {
+        const COMMITS: &str = "1000";
+        let cluster = Cluster::with_faults();
+        let region = cluster.region_of_keys();
+        let mut members = members(&cluster, ["a", "b"]).await;
+        let (channel, address) = (members[1].connect().await, members[1].address.clone());
+        // It stays with the leader and nobody writes: no other commit comes to the region.
+        succeeded(&partition(&address, &["move", "1", "a"]));
+        let first = put(&channel, "/a", "old").await.unwrap();
+        put(&channel, "/f", "old").await.unwrap();
+        cluster.admin(&format!("/inject?method=KvCommit&kind={fault}&region={region}&count={COMMITS}"));
+        let leader = members[0].address.clone();
+        let splitting = std::thread::spawn(move || partition(&leader, &["split", "/d"]));
+        while cluster.admin("/unmet") == COMMITS {
+            pause().await;
+        }
+        members[0].program.signal(Signal::KILL);
+        members[0].program.wait();
+        cluster.admin("/clear");
+        splitting.join().unwrap();
+        while put(&channel, "/end", "").await.is_err() {
+            pause().await;
+        }
+        let told = writers::all_events(&mut watch_range(&channel, "/", "0", first).await).await;
+        assert_eq!(told.iter().map(|(_, key, _)| key).take(3).collect::<Vec<_>>(), ["/a", "/f", "/end"]);
+        put(&channel, "/a", "new").await.unwrap();
+        let there = listed(&address);
+        assert_eq!(there.iter().map(|(_, _, keys, _)| keys).sum::<u64>(), 3, "{there:?}");
+        let is_split = there.iter().any(|(_, start, ..)| start == "/d");
+        assert_eq!(partition(&address, &["split", "/d"]).status.success(), !is_split);
+        is_split
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_split_whose_leader_dies_before_it_is_committed_has_not_happened() {
+        assert!(!is_split_by_a_leader_that_dies_at("stall").await);
+    }
+
+    /// The map of partitions lies in another region than the primary key, and is left locked.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_split_whose_leader_dies_before_it_hears_of_the_commit_has_happened() {
+        assert!(is_split_by_a_leader_that_dies_at("hang").await);
     }
 }

@@ -93,30 +93,36 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 struct InTrouble {
     cluster: Arc<Cluster>,
     /// The one that makes it. Ends when this is dropped.
-    _trouble: JoinSet<()>,
-    steps: Arc<AtomicUsize>,
+    trouble: JoinSet<()>,
+    /// How many faults a call has met.
+    met: Arc<AtomicUsize>,
 }
 
 impl InTrouble {
     fn start(cluster: Cluster) -> InTrouble {
-        let (cluster, steps) = (Arc::new(cluster), Arc::new(AtomicUsize::new(0)));
+        let (cluster, met) = (Arc::new(cluster), Arc::new(AtomicUsize::new(0)));
         let mut trouble = JoinSet::new();
-        trouble.spawn(make_trouble(cluster.clone(), steps.clone()));
-        InTrouble { cluster, _trouble: trouble, steps }
+        trouble.spawn(make_trouble(cluster.clone(), met.clone()));
+        InTrouble { cluster, trouble, met }
     }
 }
 
-async fn make_trouble(cluster: Arc<Cluster>, steps: Arc<AtomicUsize>) {
+async fn make_trouble(cluster: Arc<Cluster>, met: Arc<AtomicUsize>) {
+    let mut injected = 0;
     for step in 0_usize.. {
         if step.is_multiple_of(4) {
+            let unmet: usize = cluster.admin("/unmet").await.parse().unwrap();
+            met.fetch_add(std::mem::take(&mut injected) - unmet, Ordering::Relaxed);
             // What nothing has met yet: faults that pile up for a rare call are not trouble but an outage.
             cluster.admin("/clear").await;
         }
         let (method, kind) = FAULTS[step * 7 % FAULTS.len()];
         cluster.admin(&format!("/inject?method={method}&kind={kind}&ms=5")).await;
+        injected += 1;
         if step % STEPS_PER_FAULT_OF_PD == 1 {
             let method = FAULTS_OF_PD[step / STEPS_PER_FAULT_OF_PD % FAULTS_OF_PD.len()];
             cluster.admin(&format!("/inject?method={method}&kind=refuse")).await;
+            injected += 1;
         }
         if step.is_multiple_of(5) {
             // Among the keys of several checks, and no more than a few dozen regions.
@@ -127,7 +133,6 @@ async fn make_trouble(cluster: Arc<Cluster>, steps: Arc<AtomicUsize>) {
             let region = cluster.region(&key).await;
             cluster.admin(&format!("/transfer?region={region}")).await;
         }
-        steps.fetch_add(1, Ordering::Relaxed);
         pause(&cluster).await;
     }
 }
@@ -139,15 +144,6 @@ async fn pause(cluster: &Cluster) {
         if cluster.all_calls().await >= next {
             return;
         }
-    }
-}
-
-impl Drop for InTrouble {
-    fn drop(&mut self) {
-        assert!(
-            std::thread::panicking() || self.steps.load(Ordering::Relaxed) > 0,
-            "there was no trouble at all"
-        );
     }
 }
 
@@ -178,8 +174,13 @@ impl Factory for InTrouble {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_suite_passes_on_a_cluster_in_trouble() {
     let cluster = Cluster::with_faults();
-    let cluster = InTrouble::start(cluster);
-    if let Err(broken) = engine::conformance::run(&cluster).await {
-        panic!("after {} steps of trouble: {broken}", cluster.steps.load(Ordering::Relaxed));
+    let mut cluster = InTrouble::start(cluster);
+    let outcome = engine::conformance::run(&cluster).await;
+    let met = cluster.met.load(Ordering::Relaxed);
+    if let Err(broken) = outcome {
+        panic!("after {met} faults: {broken}");
     }
+    println!("{met} faults were met");
+    assert!(cluster.trouble.try_join_next().is_none(), "the trouble ended before the suite");
+    assert!(met >= FAULTS.len(), "there was hardly any trouble: {met} faults were met");
 }

@@ -24,7 +24,7 @@ use tracing::{info, warn};
 
 use super::Peers;
 use super::owners::Table;
-use moves::{PARTITION_WEIGHT, Partition, next_moves};
+use moves::{Partition, next_moves, weighed};
 use rates::Rates;
 use reach::Reach;
 
@@ -296,11 +296,10 @@ impl Balance {
             reach.is_reached(*member) && failed.get(member).is_none_or(|rest| rest.until <= now)
         };
         let members: Vec<_> = owning.filter(can_own).map(Incarnation).collect();
-        let partitions = owners.iter().enumerate().map(|(place, &owner)| Partition {
-            owner,
-            weight: PARTITION_WEIGHT + rates.per_sec(place),
+        let partitions = weighed(&owners, rates).enumerate().map(|(place, partition)| Partition {
             may_go: fetched.get(&place).is_none_or(|fetched| fetched.until <= now),
             is_kept: assignments.is_kept(place),
+            ..partition
         });
         for (place, owner) in next_moves(partitions.collect(), &members) {
             info!(place, "a partition is moved, to spread the load");

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 
 use layout::log::Incarnation;
 
+use super::rates::Rates;
+
 /// What a partition counts beside what is written to it, in writes per second: so much that partitions are spread by their
 /// number as long as little is written.
-pub(super) const PARTITION_WEIGHT: u64 = 1000;
+const PARTITION_WEIGHT: u64 = 1000;
 /// After a move the fuller of the two members must have less than before by one part in so many of what moved: rates change
 /// all the time.
 const GAIN_MIN_ONE_IN: u64 = 4;
@@ -26,6 +28,16 @@ pub(super) struct Partition {
     pub(super) may_go: bool,
     /// Somebody wants it where it is: it counts, and does not move.
     pub(super) is_kept: bool,
+}
+
+/// The partitions of these owners, by their places: each weighs what is written to it, and is free to move.
+pub(super) fn weighed(owners: &[Owner], rates: &Rates) -> impl Iterator<Item = Partition> {
+    owners.iter().enumerate().map(|(place, &owner)| Partition {
+        owner,
+        weight: PARTITION_WEIGHT + rates.per_sec(place),
+        may_go: true,
+        is_kept: false,
+    })
 }
 
 /// What should move now, each by its place. Nothing when no move makes it more even among `members` and the leader.
@@ -132,6 +144,17 @@ mod tests {
     fn a_hot_partition_that_has_a_member_for_itself_does_not_keep_the_others_where_they_are() {
         let (owned, _) = settle(&mut weighing([5900, 1000, 1000, 1000, 1000, 1000]), &members(3));
         assert_eq!(owned, [5900, 2000, 2000, 1000]);
+    }
+
+    #[test]
+    fn of_members_with_equally_many_partitions_one_that_has_both_hot_ones_gives_one_away() {
+        let (owners, mut rates) =
+            ([Some(Incarnation(1)), Some(Incarnation(1)), None, None], Rates::default());
+        assert_eq!(next_moves(weighed(&owners, &rates).collect(), &members(1)), []);
+        for secs in 0..100 {
+            rates.observe(std::time::Duration::from_secs(secs), [5000 * secs, 5000 * secs, 0, 0].into_iter());
+        }
+        assert_eq!(next_moves(weighed(&owners, &rates).collect(), &members(1)), [(0, None)]);
     }
 
     #[test]
