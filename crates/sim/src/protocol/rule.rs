@@ -192,7 +192,7 @@ rules! {
     ReadChecksTheLease "read-checks-the-lease" "inv. 11"
         "The leader looks at its lease before it names the revision of a read.",
         "lending-leader" => ReadsAreFresh;
-    ReadWaitsForTheNewest "read-waits-for-the-newest" "inv. 4"
+    ReadWaitsForTheNewest "read-waits-for-the-newest" "R29"
         "A read waits until the newest revision that anybody was told is published.",
         "lending" => ReadsAreFresh;
     PublishedInOrder "published-in-order" "inv. 5"
