@@ -15,12 +15,10 @@ mod bounds;
 mod entries;
 mod entry;
 mod groups;
-mod heads;
+mod keys;
 mod tags;
 
-use std::cmp::Ordering;
-use std::hint::black_box;
-use std::ops::{BitXor, ControlFlow};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use model::{Change, ChangeKind, Key, KeyMeta, KeyRange, RangeEnd, Revision};
@@ -36,7 +34,7 @@ use tags::Tagged;
 /// Keys of one partition in order, each with its newest version and its recent older ones.
 ///
 /// A sorted list of sorted blocks: a look-up is a binary search for the block and one of the key's hash there, a count adds up
-/// whole blocks and groups of them, and an insertion moves a few bytes for each entry of one block.
+/// whole blocks and groups of them, and an insertion moves the keys behind it in one block.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     blocks: Vec<Block>,
@@ -49,7 +47,7 @@ pub(crate) struct Index {
 impl Index {
     /// Builds an index from live keys in ascending order.
     pub(crate) fn loader() -> Loader {
-        Loader { index: Index::default(), next: Vec::new() }
+        Loader { index: Index::default(), next: Block::to_load() }
     }
 
     /// The number of keys that exist in the newest state.
@@ -88,7 +86,7 @@ impl Index {
         let (mut all, mut looked_at, mut at) = (0, 0, first);
         while let Some(block) = self.blocks.get(at).filter(|_| at <= last) {
             if looked_at > keys_max
-                && let Ok(first) = Key::new(Bytes::copy_from_slice(block.first_key()))
+                && let Ok(first) = Key::new(block.first_key())
             {
                 return (all, range.starting_at(&first));
             }
@@ -116,16 +114,15 @@ impl Index {
     /// At most `count_max` keys of `range` as of `revision`, from its first one on, with equally many between any two.
     pub(crate) fn sample(&self, range: &KeyRange, revision: Revision, count_max: usize) -> Vec<Bytes> {
         let step = self.count(range, revision).div_ceil(count_max.max(1)).max(1);
-        let (mut sample, mut below) = (Vec::new(), 0);
+        let (mut sample, mut below, mut room) = (Vec::new(), 0, Vec::new());
         let (first, last) = self.ends_of(range);
-        for (at, block) in (first..=last).zip(self.blocks_from(range.start())) {
+        for (at, block) in (first..=last).zip(self.blocks.iter().skip(first)) {
             let is_whole = first < at && at < last;
             let count = if is_whole { block.count(revision) } else { block.count_in(range, revision) };
             let skipped = sample.len() * step - below;
             if skipped < count {
-                sample.extend(
-                    block.keys_in(range, revision).skip(skipped).step_by(step).map(Bytes::copy_from_slice),
-                );
+                let taken = block.versions_in(range, revision).skip(skipped).step_by(step);
+                sample.extend(taken.map(|(at, _)| Bytes::copy_from_slice(block.key(at, &mut room))));
             }
             below += count;
         }
@@ -140,18 +137,14 @@ impl Index {
         mut visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) {
         if range.is_single() {
-            let found = self.entry(range.start()).and_then(|entry| Some((entry, entry.at(revision)?)));
-            let _ = found.map(|(entry, meta)| visit(&entry.key, meta));
+            let found = self.entry(range.start()).and_then(|entry| entry.at(revision));
+            let _ = found.map(|meta| visit(range.start(), meta));
             return;
         }
-        for block in self.blocks_from(range.start()) {
-            for entry in fetched_ahead(block.entries_from(range.start())) {
-                if range.compare_to_end(&entry.key) != Ordering::Less {
-                    return;
-                }
-                if let Some(meta) = entry.at(revision)
-                    && visit(&entry.key, meta).is_break()
-                {
+        let ((first, last), mut room) = (self.ends_of(range), Vec::new());
+        for block in self.blocks.iter().take(last + 1).skip(first) {
+            for (at, meta) in block.versions_in(range, revision) {
+                if visit(block.key(at, &mut room), meta).is_break() {
                     return;
                 }
             }
@@ -186,12 +179,19 @@ impl Index {
         let replaced = block.apply(change, Tagged::new(change.key.as_slice(), &self.hasher).tag, into);
         self.live = self.live + block.live() - live_before;
         self.groups.changed(at, block, live_before);
-        if let Some(upper) = block.split_if_large() {
-            self.bounds.split(at, upper.first_key());
-            self.blocks.insert(at + 1, upper);
-            self.groups.remake_from(at, &self.blocks);
-        }
+        self.split_if_large(at);
         replaced
+    }
+
+    fn split_if_large(&mut self, at: usize) {
+        let Some(block) = self.blocks.get_mut(at).filter(|block| block.is_large()) else { return };
+        let upper = block.split();
+        self.bounds.split(at, upper.first_key());
+        self.blocks.insert(at + 1, upper);
+        self.groups.remake_from(at, &self.blocks);
+        // The half with a long key may be large still.
+        self.split_if_large(at + 1);
+        self.split_if_large(at);
     }
 
     /// Takes back a change that did not become durable; it must be the newest of its key.
@@ -235,9 +235,7 @@ impl Index {
             }
             return;
         }
-        let fits = |other: Option<&Block>| {
-            other.is_some_and(|other| other.len() + block.len() <= block::ENTRIES_MERGED_MAX)
-        };
+        let fits = |other: Option<&Block>| other.is_some_and(|other| other.fits_with(block));
         if block.len() > block::ENTRIES_SMALL {
             return;
         }
@@ -263,48 +261,28 @@ impl Index {
     fn block_of(&self, key: &[u8]) -> usize {
         self.bounds.block_of(key)
     }
-
-    fn blocks_from(&self, key: &[u8]) -> impl Iterator<Item = &Block> {
-        self.blocks.get(self.block_of(key)..).unwrap_or_default().iter()
-    }
-}
-
-/// The same entries, whose keys the processor fetches some at a time. Each key lies by itself, as a rule in no cache, and who looks
-/// at one after the other waits for each.
-fn fetched_ahead<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) -> impl Iterator<Item = &'a Entry> {
-    const KEYS: usize = 16;
-    let mut ahead = entries.clone();
-    entries.enumerate().map(move |(number, entry)| {
-        if number % KEYS == 0 {
-            let ends =
-                ahead.by_ref().take(KEYS).filter_map(|entry| Some(entry.key.first()? ^ entry.key.last()?));
-            black_box(ends.fold(0, BitXor::bitxor));
-        }
-        entry
-    })
 }
 
 /// An index that is being built.
 pub(crate) struct Loader {
     index: Index,
-    /// The entries of the next block, and their tags.
-    next: Vec<(Entry, u16)>,
+    /// The block that is being filled.
+    next: Block,
 }
 
 impl Loader {
     /// Adds a key that lies behind all that were added before.
     pub(crate) fn add(&mut self, key: &Key, meta: KeyMeta) {
-        let tag = Tagged::new(key.as_slice(), &self.index.hasher).tag;
-        self.next.push((Entry::new(key.as_slice(), meta), tag));
-        self.index.live += 1;
-        if self.next.len() == block::ENTRIES_LOADED {
+        if self.next.is_loaded_before(key.as_slice()) {
             self.end_block();
         }
+        self.next.push(Tagged::new(key.as_slice(), &self.index.hasher), Entry::new(meta));
+        self.index.live += 1;
     }
 
     /// One for keys that lie behind all of this one, and are added at the same time.
     pub(crate) fn for_later_keys(&self) -> Loader {
-        Loader { index: Index { hasher: self.index.hasher.clone(), ..Index::default() }, next: Vec::new() }
+        Loader { index: Index { hasher: self.index.hasher.clone(), ..Index::default() }, ..Index::loader() }
     }
 
     /// Adds the keys of one that [`Loader::for_later_keys`] has made.
@@ -316,15 +294,15 @@ impl Loader {
     }
 
     fn end_block(&mut self) {
-        if !self.next.is_empty() {
-            self.index.blocks.push(Block::of(self.next.drain(..)));
+        if self.next.len() > 0 {
+            self.next.shrink_to_fit();
+            self.index.blocks.push(std::mem::replace(&mut self.next, Block::to_load()));
         }
     }
 
     pub(crate) fn finish(mut self) -> Index {
         self.end_block();
-        self.index.bounds =
-            Bounds::new(self.index.blocks.iter().skip(1).map(|block| block.first_key().into()));
+        self.index.bounds = Bounds::new(self.index.blocks.iter().skip(1).map(Block::first_key).collect());
         self.index.groups.remake_from(0, &self.index.blocks);
         self.index
     }

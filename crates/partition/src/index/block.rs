@@ -1,27 +1,27 @@
 use std::ops::Range;
 
-use model::{Change, KeyRange, RangeEnd, Revision};
+use model::{Change, KeyMeta, KeyRange, RangeEnd, Revision};
 
 use super::entries::Entries;
 use super::entry::{Entry, Replaced};
-use super::heads::{Heads, Sorted};
 use super::tags::Tagged;
 
-/// A block splits in halves when it grows beyond this. An insertion moves half of its heads on average
-/// (3 KiB), and a count may look at each key of the blocks at its ends: both stay within microseconds.
+/// A block splits in halves when it grows beyond this. An insertion moves half of its keys on average
+/// (8 KiB of Kubernetes'), and a count may look at each entry of the blocks at its ends: both stay within microseconds.
 const ENTRIES_MAX: usize = 512;
+/// And when its keys, written out, have more than this, unless it has only one: long keys make no insertion slow.
+const KEY_BYTES_MAX: usize = 128 << 10;
 /// How full blocks are when an index is loaded: with room, so that the first writes do not split all of them.
-pub(super) const ENTRIES_LOADED: usize = 448;
+const ENTRIES_LOADED: usize = 448;
 /// A block with no more entries than this looks for a neighbour to join.
 pub(super) const ENTRIES_SMALL: usize = 64;
 /// What two joined blocks may have together, well below the size at which they would split again.
-pub(super) const ENTRIES_MERGED_MAX: usize = 320;
+const ENTRIES_MERGED_MAX: usize = 320;
 
 /// A run of neighbouring keys.
 #[derive(Debug, Default)]
 pub(super) struct Block {
     entries: Entries,
-    heads: Heads<2>,
     /// How many of them exist in the newest state.
     live: usize,
     /// At or above the revision of every version in the block.
@@ -29,18 +29,37 @@ pub(super) struct Block {
 }
 
 impl Block {
-    /// A block of entries with their tags, in order.
-    pub(super) fn of(sorted: impl Iterator<Item = (Entry, u16)>) -> Block {
-        let entries = Entries::from_sorted(sorted);
-        let mut heads = Heads::default();
-        heads.remake(&entries);
-        let live = entries.unordered().iter().filter(|entry| entry.newest().is_some()).count();
-        let newest = entries.unordered().iter().map(Entry::newest_revision).max().unwrap_or_default();
-        Block { entries, heads, live, newest }
+    fn with_capacity(len: usize) -> Block {
+        Block { entries: Entries::with_capacity(len), ..Block::default() }
+    }
+
+    /// An empty one that an index is loaded into.
+    pub(super) fn to_load() -> Block {
+        Block::with_capacity(ENTRIES_LOADED)
+    }
+
+    /// Whether one that is being loaded is too full for this key.
+    pub(super) fn is_loaded_before(&self, key: &[u8]) -> bool {
+        self.len() >= ENTRIES_LOADED || self.key_bytes() + key.len() > KEY_BYTES_MAX
+    }
+
+    /// Adds a key that lies behind all others.
+    pub(super) fn push(&mut self, key: Tagged<'_>, entry: Entry) {
+        self.live += usize::from(entry.newest().is_some());
+        self.newest = self.newest.max(entry.newest_revision());
+        self.entries.insert(self.len(), key, entry);
+    }
+
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.entries.shrink_to_fit();
     }
 
     pub(super) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    fn key_bytes(&self) -> usize {
+        self.entries.keys().whole_bytes()
     }
 
     pub(super) fn live(&self) -> usize {
@@ -51,13 +70,13 @@ impl Block {
         self.newest
     }
 
-    pub(super) fn first_key(&self) -> &[u8] {
-        self.entries.key(0)
+    /// The key at this place, written into `room`.
+    pub(super) fn key<'a>(&self, at: usize, room: &'a mut Vec<u8>) -> &'a [u8] {
+        self.entries.keys().get(at, room)
     }
 
-    pub(super) fn entries_from(&self, key: &[u8]) -> impl Iterator<Item = &Entry> + Clone {
-        let (Ok(at) | Err(at)) = self.heads.find(key, &self.entries);
-        self.entries.ascending(at)
+    pub(super) fn first_key(&self) -> Box<[u8]> {
+        self.key(0, &mut Vec::new()).into()
     }
 
     pub(super) fn get(&self, key: Tagged<'_>) -> Option<&Entry> {
@@ -66,12 +85,13 @@ impl Block {
 
     /// Where the entries of `range` stand in their order. Only keys near its ends are looked at.
     fn places_of(&self, range: &KeyRange) -> Range<usize> {
-        let start = self.heads.find(range.start(), &self.entries);
+        let keys = self.entries.keys();
+        let start = keys.find(range.start());
         let (Ok(from) | Err(from)) = start;
         let (Ok(to) | Err(to)) = match range.end() {
             RangeEnd::Single => start.map(|at| at + 1),
-            RangeEnd::Before(end) => self.heads.find(end, &self.entries),
-            RangeEnd::Unbounded => Err(self.entries.len()),
+            RangeEnd::Before(end) => keys.find(end),
+            RangeEnd::Unbounded => Err(self.len()),
         };
         from..to
     }
@@ -95,15 +115,17 @@ impl Block {
             inside if inside == self.len() => self.count(revision),
             // None of its entries is a deletion.
             inside if self.knows_count(revision) && self.live == self.len() => inside,
-            _ => self.keys_in(range, revision).count(),
+            _ => self.versions_in(range, revision).count(),
         }
     }
 
-    /// The keys of `range` in the block that exist as of `revision`.
-    pub(super) fn keys_in(&self, range: &KeyRange, revision: Revision) -> impl Iterator<Item = &[u8]> {
-        let places = self.places_of(range);
-        let inside = self.entries.ascending(places.start).take(places.len());
-        inside.filter(move |entry| entry.at(revision).is_some()).map(|entry| &*entry.key)
+    /// The keys of `range` in the block that exist as of `revision`: the place of each, and its version then.
+    pub(super) fn versions_in(
+        &self,
+        range: &KeyRange,
+        revision: Revision,
+    ) -> impl Iterator<Item = (usize, KeyMeta)> {
+        self.entries.at(self.places_of(range)).filter_map(move |(at, entry)| Some((at, entry.at(revision)?)))
     }
 
     /// Puts a change `into` the entry of its key, which says what it replaced there: `None` where that has stayed as it was.
@@ -114,18 +136,17 @@ impl Block {
         into: fn(&mut Entry, &Change) -> Option<Replaced>,
     ) -> Option<Replaced> {
         self.newest = self.newest.max(change.revision);
-        let key = change.key.as_slice();
-        let (replaced, was_live, is_live) = match self.entries.get_mut(Tagged { key, tag }) {
+        let key = Tagged { key: change.key.as_slice(), tag };
+        let (replaced, was_live, is_live) = match self.entries.get_mut(key) {
             Some((_, entry)) => {
                 let was_live = entry.newest().is_some();
                 (into(entry, change)?, was_live, entry.newest().is_some())
             }
             None => {
-                let (Ok(at) | Err(at)) = self.heads.find(key, &self.entries);
+                let (Ok(at) | Err(at)) = self.entries.keys().find(key.key);
                 let entry = Entry::created_by(change);
                 let is_live = entry.newest().is_some();
-                self.entries.insert(at, entry, tag);
-                self.heads.inserted(at, &self.entries);
+                self.entries.insert(at, key, entry);
                 (Replaced::default(), false, is_live)
             }
         };
@@ -142,30 +163,41 @@ impl Block {
     }
 
     fn change_entry(&mut self, key: Tagged<'_>, change: impl FnOnce(&mut Entry) -> bool) {
-        let Some((cell, entry)) = self.entries.get_mut(key) else { return };
+        let Some((at, entry)) = self.entries.get_mut(key) else { return };
         let was_live = entry.newest().is_some();
         let stays = change(entry);
         let is_live = stays && entry.newest().is_some();
         if !stays {
-            self.heads.removed(self.entries.remove(cell));
+            self.entries.remove(at);
         }
         self.live = self.live + usize::from(is_live) - usize::from(was_live);
     }
 
-    /// Splits off the upper half when the block has become large.
-    pub(super) fn split_if_large(&mut self) -> Option<Block> {
-        if self.entries.len() <= ENTRIES_MAX {
-            return None;
-        }
-        let middle = self.entries.len() / 2;
-        let mut sorted = std::mem::take(&mut self.entries).into_sorted();
-        *self = Block::of(sorted.by_ref().take(middle));
-        Some(Block::of(sorted))
+    pub(super) fn is_large(&self) -> bool {
+        self.len() > ENTRIES_MAX || (self.key_bytes() > KEY_BYTES_MAX && self.len() > 1)
+    }
+
+    /// Splits off the upper half.
+    pub(super) fn split(&mut self) -> Block {
+        let middle = self.len() / 2;
+        let mut upper = Block::with_capacity(self.len() - middle);
+        std::mem::replace(self, Block::with_capacity(middle)).entries.take_each(|key, entry| {
+            if self.len() < middle { self.push(key, entry) } else { upper.push(key, entry) }
+        });
+        upper
+    }
+
+    /// Whether the two can be one, with room to spare.
+    pub(super) fn fits_with(&self, other: &Block) -> bool {
+        self.len() + other.len() <= ENTRIES_MERGED_MAX
+            && self.key_bytes() + other.key_bytes() <= KEY_BYTES_MAX / 2
     }
 
     /// Takes over the entries of the block behind this one.
     pub(super) fn append(&mut self, behind: Block) {
-        *self =
-            Block::of(std::mem::take(&mut self.entries).into_sorted().chain(behind.entries.into_sorted()));
+        let lower = std::mem::replace(self, Block::with_capacity(self.len() + behind.len()));
+        for block in [lower, behind] {
+            block.entries.take_each(|key, entry| self.push(key, entry));
+        }
     }
 }

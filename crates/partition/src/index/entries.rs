@@ -1,93 +1,98 @@
+use std::ops::Range;
+
 use super::entry::Entry;
-use super::heads::Sorted;
+use super::keys::{Keys, make_room};
 use super::tags::{Tagged, Tags};
 
-/// Room is made for so many entries at a time. They are most of an index's memory, and doubling would leave a third of it unused.
-const GROWTH: usize = 64;
-
-/// The entries of a block. They lie as they came, and their order is kept beside them: an insertion moves two bytes for each entry
-/// behind it, instead of a line of the processor's cache.
+/// The keys of a block and their entries, named by their places in the order of the keys. Entries lie as they came: an insertion
+/// moves two bytes for each one behind it, instead of a line of the processor's cache.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
-    all: Vec<Entry>,
-    /// Of each one in `all`.
+    keys: Keys,
+    /// Of each key.
     tags: Tags,
-    /// Where in `all` the lowest key is, the next one, and so on.
-    order: Vec<u16>,
+    /// Where in `all` the entry of each key is.
+    cells: Vec<u16>,
+    all: Vec<Entry>,
 }
 
-/// Where an entry lies, until one is removed.
-#[derive(Clone, Copy)]
-pub(super) struct Cell(usize);
-
 impl Entries {
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
     /// All of them, in no order.
     pub(super) fn unordered(&self) -> &[Entry] {
         &self.all
     }
 
-    /// Those from this place in the order on.
-    pub(super) fn ascending(&self, from: usize) -> impl DoubleEndedIterator<Item = &Entry> + Clone {
-        let order = self.order.get(from..).unwrap_or_default();
-        order.iter().filter_map(|cell| self.all.get(usize::from(*cell)))
+    /// Those at these places, in order, each with its place.
+    pub(super) fn at(&self, places: Range<usize>) -> impl Iterator<Item = (usize, &Entry)> {
+        places.filter_map(|at| Some((at, self.all.get(usize::from(*self.cells.get(at)?))?)))
     }
 
     pub(super) fn get(&self, key: Tagged<'_>) -> Option<&Entry> {
-        self.all.get(self.find(key)?)
+        self.all.get(usize::from(*self.cells.get(self.find(key)?)?))
     }
 
-    pub(super) fn get_mut(&mut self, key: Tagged<'_>) -> Option<(Cell, &mut Entry)> {
-        let cell = self.find(key)?;
-        Some((Cell(cell), self.all.get_mut(cell)?))
+    /// The place of a key, and its entry.
+    pub(super) fn get_mut(&mut self, key: Tagged<'_>) -> Option<(usize, &mut Entry)> {
+        let at = self.find(key)?;
+        Some((at, self.all.get_mut(usize::from(*self.cells.get(at)?))?))
     }
 
     fn find(&self, Tagged { key, tag }: Tagged<'_>) -> Option<usize> {
-        self.tags.find(tag, |cell| self.all.get(cell).is_some_and(|entry| *entry.key == *key))
+        self.tags.find(tag, |at| self.keys.is_at(at, key))
     }
 
-    /// Adds an entry at this place in the order.
-    pub(super) fn insert(&mut self, at: usize, entry: Entry, tag: u16) {
-        if self.all.len() == self.all.capacity() {
-            self.all.reserve_exact(GROWTH);
-        }
-        self.order.insert(at, u16::try_from(self.all.len()).expect("a block has a few hundred entries"));
+    /// Adds a key at its place in the order.
+    pub(super) fn insert(&mut self, at: usize, Tagged { key, tag }: Tagged<'_>, entry: Entry) {
+        self.keys.insert(at, key);
+        make_room(&mut self.tags.0, 1);
+        self.tags.0.insert(at, tag);
+        make_room(&mut self.cells, 1);
+        self.cells.insert(at, u16::try_from(self.all.len()).expect("a block has a few hundred entries"));
+        make_room(&mut self.all, 1);
         self.all.push(entry);
-        self.tags.0.push(tag);
     }
 
-    /// Removes an entry, and returns its place in the order.
-    pub(super) fn remove(&mut self, Cell(cell): Cell) -> usize {
-        self.all.swap_remove(cell);
-        self.tags.0.swap_remove(cell);
-        let place_of = |cell| self.order.iter().position(|other| usize::from(*other) == cell);
-        let (at, moved) = place_of(cell).zip(place_of(self.all.len())).expect("every entry is in the order");
+    /// Removes the key at this place.
+    pub(super) fn remove(&mut self, at: usize) {
+        self.keys.remove(at);
+        self.tags.0.remove(at);
+        let cell = self.cells.remove(at);
+        self.all.swap_remove(usize::from(cell));
         // What lay last lies in its cell now.
-        self.order.swap(at, moved);
-        self.order.remove(at);
-        at
+        if let Some(moved) = self.cells.iter_mut().find(|other| usize::from(**other) == self.all.len()) {
+            *moved = cell;
+        }
     }
 
-    /// All entries with their tags, in order.
-    pub(super) fn into_sorted(self) -> impl Iterator<Item = (Entry, u16)> {
-        let mut cells: Vec<_> = self.all.into_iter().zip(self.tags.0).map(Some).collect();
-        self.order.into_iter().map(move |cell| {
-            cells.get_mut(usize::from(cell)).and_then(Option::take).expect("each is in the order once")
-        })
+    /// Hands out all keys and their entries, in order.
+    pub(super) fn take_each(self, mut take: impl FnMut(Tagged<'_>, Entry)) {
+        let mut all: Vec<_> = self.all.into_iter().map(Some).collect();
+        let mut room = Vec::new();
+        for (at, (cell, tag)) in self.cells.into_iter().zip(self.tags.0).enumerate() {
+            let entry =
+                all.get_mut(usize::from(cell)).and_then(Option::take).expect("each key has its own entry");
+            take(Tagged { key: self.keys.get(at, &mut room), tag }, entry);
+        }
     }
 
-    /// Of entries with their tags, in order.
-    pub(super) fn from_sorted(sorted: impl Iterator<Item = (Entry, u16)>) -> Entries {
-        let (all, tags): (Vec<_>, _) = sorted.unzip();
-        Entries { order: (0..).take(all.len()).collect(), all, tags: Tags(tags) }
-    }
-}
-
-impl Sorted for Entries {
-    fn len(&self) -> usize {
-        self.order.len()
+    /// Room for so many.
+    pub(super) fn with_capacity(len: usize) -> Entries {
+        let (tags, cells) = (Tags(Vec::with_capacity(len)), Vec::with_capacity(len));
+        Entries { keys: Keys::default(), tags, cells, all: Vec::with_capacity(len) }
     }
 
-    fn key(&self, at: usize) -> &[u8] {
-        self.ascending(at).next().map_or(&[], |entry| &entry.key)
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.keys.shrink_to_fit();
+        self.tags.0.shrink_to_fit();
+        self.cells.shrink_to_fit();
+        self.all.shrink_to_fit();
     }
 }

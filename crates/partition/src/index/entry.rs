@@ -2,12 +2,11 @@ use std::collections::VecDeque;
 
 use model::{Change, ChangeKind, KeyMeta, LeaseId, Revision};
 
-/// A key with its newest version and, where history still needs them, the ones that it replaced.
+/// The newest version of a key and, where history still needs them, the ones that it replaced.
 ///
 /// A deletion is a version too, with version number 0.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    pub(crate) key: Box<[u8]>,
     newest: KeyMeta,
     /// Older versions, oldest first; a key that is written all the time has hundreds of thousands, and loses one with each
     /// write. Boxed: almost every key has none, and pays eight bytes.
@@ -46,12 +45,12 @@ fn live(meta: KeyMeta) -> Option<KeyMeta> {
 }
 
 impl Entry {
-    pub(crate) fn new(key: &[u8], newest: KeyMeta) -> Entry {
-        Entry { key: key.into(), newest, older: None }
+    pub(crate) fn new(newest: KeyMeta) -> Entry {
+        Entry { newest, older: None }
     }
 
     pub(crate) fn created_by(change: &Change) -> Entry {
-        Entry::new(change.key.as_slice(), version_of(change))
+        Entry::new(version_of(change))
     }
 
     /// The newest version, unless it is a deletion.

@@ -228,8 +228,9 @@ fn counts_are_right_when_a_block_goes_into_one_of_the_group_before() {
     // The fourth one stays too large for the third, which goes into the second.
     for (block, stay) in [(1, 200), (2, 10)] {
         let all = KeyRange::all();
-        let keys = index.blocks[block].keys_in(&all, Revision::MAX).skip(stay);
-        for key in keys.map(|key| Key::new(key.to_vec()).unwrap()).collect::<Vec<_>>() {
+        let block = &index.blocks[block];
+        let key_at = |(at, _)| Key::new(block.key(at, &mut Vec::new()).to_vec()).unwrap();
+        for key in block.versions_in(&all, Revision::MAX).skip(stay).map(key_at).collect::<Vec<_>>() {
             revision = revision.next();
             let change = change(&state, key, true, revision);
             index.apply(&change);
@@ -276,4 +277,33 @@ fn blocks_that_empty_are_joined() {
         }
     }
     assert!(index.blocks.is_empty());
+}
+
+/// A short key among long ones that begin alike takes their common beginning away, and a long one comes among many short ones.
+#[test]
+fn no_block_is_large_however_long_the_keys_are() {
+    let long =
+        |number: u16, len: usize| Key::new([key(number).as_slice(), &vec![b'x'; len]].concat()).unwrap();
+    let alike = (0..300).map(|number| Key::new(format!("{}{number}", "/r".repeat(2000))).unwrap());
+    let keys: Vec<_> =
+        alike.chain((0..900).map(key)).chain((0..40).map(|at| long(at * 21, 200_000))).collect();
+    let (mut index, mut state, mut revision) = (Index::default(), BTreeMap::new(), Revision::FIRST);
+    for delete in [false, true] {
+        for key in &keys {
+            revision = revision.next();
+            let change = change(&state, key.clone(), delete, revision);
+            index.apply(&change);
+            index.forget(&change);
+            step(&mut state, &change);
+            assert!(!index.blocks.iter().any(Block::is_large));
+        }
+        let mut loader = Index::loader();
+        state.iter().for_each(|(key, meta)| loader.add(key, *meta));
+        let loaded = loader.finish();
+        assert!(!loaded.blocks.iter().any(Block::is_large));
+        for index in [&index, &loaded] {
+            assert_tells(index, &state, revision, (10, 700));
+            assert!(keys.iter().all(|key| index.newest(key.as_slice()) == state.get(key).copied()));
+        }
+    }
 }
