@@ -76,7 +76,7 @@ impl KeySpace {
 
     /// The value of the object record of a put.
     pub fn encode_put(&self, record_key: &[u8], key: &[u8], meta: &KeyMeta, value: &[u8]) -> Bytes {
-        let mut record = BytesMut::with_capacity(1 + key_value_len_max(key, value) + CHECKSUM_LEN);
+        let mut record = BytesMut::with_capacity(1 + key_value_len(key, meta, value) + CHECKSUM_LEN);
         record.put_u8(PUT);
         put_key_value(&mut record, key, meta, value);
         seal(self.sealed_part(record_key), record)
@@ -101,6 +101,12 @@ impl KeySpace {
         };
         read().map_err(|reason| damaged(record_key, reason))
     }
+}
+
+/// The key of an object record in two: what those of all versions of its key begin with, and its revision.
+pub fn split_revision(record_key: &[u8]) -> Option<(&[u8], Revision)> {
+    let (of_all, revision) = record_key.split_last_chunk()?;
+    Some((of_all, Revision::new(i64::try_from(u64::from_be_bytes(*revision)).ok()?)))
 }
 
 /// The `KeyValue` in the value of a put's object record that was just encoded here.
@@ -130,17 +136,18 @@ const fn field(number: u8, wire_type: u8) -> u8 {
 /// The `KeyValue` as a list of keys returns it: without its value and, as etcd does it since 3.7, without its
 /// lease.
 pub fn encode_key_only(key: &[u8], meta: &KeyMeta) -> Bytes {
-    let mut message = BytesMut::with_capacity(key_value_len_max(key, &[]));
-    put_key_value(&mut message, key, &KeyMeta { lease: LeaseId::NONE, ..*meta }, &[]);
-    message.freeze()
+    encode_without_value(key, &KeyMeta { lease: LeaseId::NONE, ..*meta })
 }
 
 /// An encoded `KeyValue` with everything but its value.
 pub fn without_value(key_value: &Bytes) -> Result<Bytes, &'static str> {
-    let (key, meta) = (key_of(key_value)?, meta_of(key_value)?);
-    let mut message = BytesMut::with_capacity(key_value_len_max(&key, &[]));
-    put_key_value(&mut message, &key, &meta, &[]);
-    Ok(message.freeze())
+    Ok(encode_without_value(key_in(key_value)?, &meta_of(key_value)?))
+}
+
+fn encode_without_value(key: &[u8], meta: &KeyMeta) -> Bytes {
+    let mut message = BytesMut::with_capacity(key_value_len(key, meta, &[]));
+    put_key_value(&mut message, key, meta, &[]);
+    message.freeze()
 }
 
 /// The key in an encoded `KeyValue`, sharing its bytes.
@@ -158,10 +165,11 @@ fn key_in(key_value: &[u8]) -> Result<&[u8], &'static str> {
 
 /// The `KeyValue` of a deletion in a watch event: the key, and the revision that deleted it.
 pub fn encode_deleted(key: &[u8], revision: Revision) -> Bytes {
-    let mut message = BytesMut::with_capacity(key_value_len_max(key, &[]));
-    put_bytes(&mut message, FIELD_KEY, key);
-    put_number(&mut message, FIELD_MOD_REVISION, revision.get());
-    message.freeze()
+    let (create_revision, lease) = (Revision::NONE, LeaseId::NONE);
+    encode_without_value(
+        key,
+        &KeyMeta { create_revision, mod_revision: revision, version: 0, lease, value_len: 0 },
+    )
 }
 
 /// The value in an encoded `KeyValue`, sharing its bytes.
@@ -204,9 +212,14 @@ pub fn meta_of(key_value: &[u8]) -> Result<KeyMeta, &'static str> {
     })
 }
 
-fn key_value_len_max(key: &[u8], value: &[u8]) -> usize {
-    // Two lengths of at most 5 bytes, four numbers of at most 10, six tags.
-    key.len() + value.len() + 2 * 5 + 4 * 10 + 6
+/// What [`put_key_value`] writes. Caches keep the room that was made for it, and count only these bytes.
+fn key_value_len(key: &[u8], meta: &KeyMeta, value: &[u8]) -> usize {
+    let (created, modified) = (meta.create_revision.get(), meta.mod_revision.get());
+    let numbers = [created, modified, meta.version, meta.lease.0].map(i64::cast_unsigned);
+    let fields =
+        numbers.into_iter().chain([key.len() as u64, value.len() as u64]).filter_map(u64::checked_ilog2);
+    // A tag, and seven bits in a byte.
+    fields.map(|highest_bit| 2 + highest_bit as usize / 7).sum::<usize>() + key.len() + value.len()
 }
 
 fn put_key_value(to: &mut BytesMut, key: &[u8], meta: &KeyMeta, value: &[u8]) {

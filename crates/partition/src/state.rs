@@ -357,10 +357,9 @@ impl Shared {
     /// Keeps the values of events of other processes at hand. History shares them with the cache, where a single one may stay for long:
     /// so each has to have memory of its own.
     pub(crate) fn remember(&self, events: &[Arc<Event>]) {
-        for event in events.iter().filter(|event| !event.is_delete()) {
+        for event in events {
             let Change { key, revision, .. } = &event.change;
-            let object_key = self.space.object_key(key.as_slice(), *revision);
-            self.values.remember(object_key, event.key_value.clone());
+            self.values.changed(&self.space.object_key(key.as_slice(), *revision), event);
         }
     }
 

@@ -1,4 +1,5 @@
 mod cache;
+mod replaced;
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use engine::{Engine, ReadError, Snapshot};
 use futures_util::future::try_join_all;
 use layout::KeySpace;
 use layout::object::{Object, encode_key_only};
-use model::{KeyMeta, Revision};
+use model::{Event, KeyMeta, Revision};
 
 use crate::error::ReadFailure;
 use cache::ValueCache;
@@ -67,10 +68,12 @@ impl Values {
         Values { engine, space, cache }
     }
 
-    /// Keeps the value of a version that has become durable.
-    pub(crate) fn remember(&self, object_key: Bytes, key_value: Bytes) {
-        if let Some(cache) = &self.cache {
-            cache.insert(&object_key, key_value);
+    /// Takes note of a change that has become durable, and whose object is at `object_key`.
+    pub(crate) fn changed(&self, object_key: &[u8], event: &Event) {
+        match &self.cache {
+            Some(cache) if event.is_delete() => cache.delete(object_key),
+            Some(cache) => cache.insert(object_key, event.key_value.clone()),
+            None => {}
         }
     }
 
@@ -130,8 +133,8 @@ impl Values {
         loaded: &mut [Bytes],
         at: Revision,
     ) -> Result<(), ReadFailure> {
-        let keeps =
-            missing.len() <= KEPT_AT_ONCE_MAX || self.cache.as_ref().is_some_and(|cache| cache.has_room());
+        let keeping =
+            self.cache.as_ref().filter(|cache| missing.len() <= KEPT_AT_ONCE_MAX || cache.has_room());
         for (&(place, found), record) in missing.iter().zip(records) {
             let Some(record) = record else {
                 let snapshot = self.engine.snapshot().await?;
@@ -139,11 +142,11 @@ impl Values {
             };
             match (self.space.decode_object(&found.object_key, &record)?, loaded.get_mut(place)) {
                 (Object::Put(key_value), Some(place)) => {
-                    if keeps {
+                    if let Some(cache) = keeping {
                         // Among others it may share memory with them.
                         let alone = missing.len() == 1;
                         let own = if alone { key_value.clone() } else { Bytes::copy_from_slice(&key_value) };
-                        self.remember(found.object_key.clone(), own);
+                        cache.insert(&found.object_key, own);
                     }
                     *place = key_value;
                 }

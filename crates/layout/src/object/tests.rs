@@ -26,6 +26,9 @@ proptest! {
         let expected = Bytes::from(message.encode_to_vec());
         prop_assert_eq!(space.decode_object(&record, &sealed), Ok(Object::Put(expected.clone())));
         prop_assert_eq!(key_value_of(&sealed), expected.clone());
+        prop_assert_eq!(key_value_len(key.as_slice(), &meta, &value), expected.len());
+        let other = space.object_key(key.as_slice(), Revision::FIRST);
+        prop_assert_eq!(split_revision(&record), Some((split_revision(&other).unwrap().0, meta.mod_revision)));
         let value_len = u32::try_from(value.len()).unwrap();
         prop_assert_eq!(meta_of(&expected), Ok(KeyMeta { value_len, ..meta }));
         prop_assert_eq!(value_of(&expected), Ok(Bytes::from(value)));

@@ -128,10 +128,9 @@ impl Sequencer {
                 moves.extend(key.map(|key| (key, before, after)));
             }
             let key_value = pending.key_value();
-            if pending.object.is_some() {
-                self.shared.values.remember(pending.object_key, key_value.clone());
-            }
-            events.push(Arc::new(event_to_keep(pending.change, key_value)));
+            let event = event_to_keep(pending.change, key_value);
+            self.shared.values.changed(&pending.object_key, &event);
+            events.push(Arc::new(event));
         }
         if self.reaches_all() {
             // As the logs tell them later: within a revision, partition by partition.

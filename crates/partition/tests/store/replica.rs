@@ -22,7 +22,7 @@ use crate::model::{History, Write};
 
 /// What the owner sent and the follower has not received.
 #[derive(Default)]
-struct Wire(Mutex<VecDeque<Arc<EventBatch>>>);
+pub struct Wire(Mutex<VecDeque<Arc<EventBatch>>>);
 
 impl Follower for Wire {
     fn published(&self, batch: &Arc<EventBatch>) {
@@ -31,13 +31,13 @@ impl Follower for Wire {
 }
 
 impl Wire {
-    fn from(owner: &Machine) -> Arc<Wire> {
+    pub fn from(owner: &Machine) -> Arc<Wire> {
         let wire = Arc::new(Wire::default());
         owner.store.keys.follow(wire.clone());
         wire
     }
 
-    fn next(&self) -> Option<Arc<EventBatch>> {
+    pub fn next(&self) -> Option<Arc<EventBatch>> {
         self.0.lock().pop_front()
     }
 }
@@ -53,7 +53,7 @@ impl Authority for Direct {
     }
 }
 
-fn ask(follower: &Machine, owner: &Machine) {
+pub fn ask(follower: &Machine, owner: &Machine) {
     follower.store.ask_through(Arc::new(Direct(owner.store.keys.clone())));
 }
 
@@ -98,7 +98,7 @@ async fn give(replica: &Replica, batch: Arc<EventBatch>) {
 }
 
 /// Everything arrives, or is read from the log where it was lost.
-async fn arrive(replica: &Replica, wire: &Wire) {
+pub async fn arrive(replica: &Replica, wire: &Wire) {
     while let Some(batch) = wire.next() {
         give(replica, batch).await;
     }
