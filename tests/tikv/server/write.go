@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/pingcap/kvproto/pkg/errorpb"
 	"github.com/pingcap/kvproto/pkg/kvrpcpb"
 	"github.com/tikv/client-go/v2/tikvrpc"
 )
@@ -34,25 +35,39 @@ func (s *store) KvPrewrite(ctx context.Context, r *kvrpcpb.PrewriteRequest) (*kv
 }
 
 func (s *store) KvCommit(ctx context.Context, r *kvrpcpb.CommitRequest) (*kvrpcpb.CommitResponse, error) {
-	locked := &s.cluster.locked
-	locked.mu.Lock()
-	defer locked.mu.Unlock()
-	response, err := send[kvrpcpb.CommitResponse](ctx, s, tikvrpc.CmdCommit, r, r.Context)
-	if err == nil && response.RegionError == nil && response.Error == nil {
-		locked.release(r.Keys, r.StartVersion)
-	}
-	return response, err
+	return unlock(s, r, func() (*kvrpcpb.CommitResponse, error) {
+		return send[kvrpcpb.CommitResponse](ctx, s, tikvrpc.CmdCommit, r, r.Context)
+	})
 }
 
 func (s *store) KvBatchRollback(
 	ctx context.Context, r *kvrpcpb.BatchRollbackRequest,
 ) (*kvrpcpb.BatchRollbackResponse, error) {
+	return unlock(s, r, func() (*kvrpcpb.BatchRollbackResponse, error) {
+		return send[kvrpcpb.BatchRollbackResponse](ctx, s, tikvrpc.CmdBatchRollback, r, r.Context)
+	})
+}
+
+// unlocking is a request that ends the locks of a transaction on some keys.
+type unlocking interface {
+	GetKeys() [][]byte
+	GetStartVersion() uint64
+}
+
+// refusable is a response that may say that its request was not executed.
+type refusable interface {
+	GetRegionError() *errorpb.Error
+	GetError() *kvrpcpb.KeyError
+}
+
+// unlock executes the request, and has [lockedKeys] forget its keys unless it is refused.
+func unlock[Response refusable](s *store, r unlocking, execute func() (Response, error)) (Response, error) {
 	locked := &s.cluster.locked
 	locked.mu.Lock()
 	defer locked.mu.Unlock()
-	response, err := send[kvrpcpb.BatchRollbackResponse](ctx, s, tikvrpc.CmdBatchRollback, r, r.Context)
-	if err == nil && response.RegionError == nil && response.Error == nil {
-		locked.release(r.Keys, r.StartVersion)
+	response, err := execute()
+	if err == nil && response.GetRegionError() == nil && response.GetError() == nil {
+		locked.release(r.GetKeys(), r.GetStartVersion())
 	}
 	return response, err
 }
