@@ -12,7 +12,7 @@ use super::replaced::Replaced;
 
 /// What an entry takes beside the bytes of its value, about: itself, its place in the table, what the library notes of
 /// those that it dropped lately, and what the allocator rounds up.
-pub(super) const ENTRY_BYTES: u64 = 120;
+const ENTRY_BYTES: u64 = 120;
 /// What an entry takes in all, about: from this the library guesses how large its tables get.
 const ENTRY_BYTES_GUESSED: u64 = 1024;
 /// Parts with a lock and a bound of their own, where each would have room for 32 entries as guessed: more than threads that
@@ -42,8 +42,13 @@ struct Weigh;
 
 impl Weighter<u64, (Revision, Bytes)> for Weigh {
     fn weight(&self, _: &u64, (_, key_value): &(Revision, Bytes)) -> u64 {
-        key_value.len() as u64 + ENTRY_BYTES
+        weight(key_value)
     }
+}
+
+/// What a value counts towards the bound.
+pub(super) fn weight(key_value: &Bytes) -> u64 {
+    key_value.len() as u64 + ENTRY_BYTES
 }
 
 impl ValueCache {
@@ -158,9 +163,12 @@ mod tests {
         let cache = ValueCache::new(space(), 1 << 20);
         assert!(cache.has_room());
         let versions: Vec<_> = (2..8000).map(|at| version(&(at / 2).to_string(), at, 1000)).collect();
-        versions.iter().for_each(|(object_key, value)| cache.insert(object_key, value.clone()));
+        for (object_key, value) in &versions {
+            cache.insert(object_key, value.clone());
+            assert!(cache.newest.weight() <= 1 << 20);
+        }
         let kept = versions.iter().filter_map(|(object_key, _)| cache.get(object_key));
-        assert!(kept.map(|value| value.len() as u64 + ENTRY_BYTES).sum::<u64>() <= 1 << 20);
+        assert!(kept.map(|value| weight(&value)).sum::<u64>() <= 1 << 20);
         assert!(!cache.has_room(), "and uses nearly all of it: {}", cache.newest.weight());
     }
 

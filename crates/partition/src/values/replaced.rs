@@ -4,7 +4,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use model::Revision;
 
-use super::cache::ENTRY_BYTES;
+use super::cache::weight;
 
 /// The hash of a version's key, and its revision.
 type Name = (u64, Revision);
@@ -41,8 +41,4 @@ impl Replaced {
             self.bytes -= self.values.remove(&oldest).as_ref().map_or(0, weight);
         }
     }
-}
-
-fn weight(key_value: &Bytes) -> u64 {
-    key_value.len() as u64 + ENTRY_BYTES
 }
