@@ -76,7 +76,9 @@ impl KeySpace {
 
     /// The value of the object record of a put.
     pub fn encode_put(&self, record_key: &[u8], key: &[u8], meta: &KeyMeta, value: &[u8]) -> Bytes {
-        let mut record = BytesMut::with_capacity(1 + key_value_len(key, meta, value) + CHECKSUM_LEN);
+        // Exactly: caches keep the room that was made, and count only the bytes.
+        let mut record =
+            BytesMut::with_capacity(1 + meta.key_value_len(key.len(), value.len()) + CHECKSUM_LEN);
         record.put_u8(PUT);
         put_key_value(&mut record, key, meta, value);
         seal(self.sealed_part(record_key), record)
@@ -145,7 +147,7 @@ pub fn without_value(key_value: &Bytes) -> Result<Bytes, &'static str> {
 }
 
 fn encode_without_value(key: &[u8], meta: &KeyMeta) -> Bytes {
-    let mut message = BytesMut::with_capacity(key_value_len(key, meta, &[]));
+    let mut message = BytesMut::with_capacity(meta.key_value_len(key.len(), 0));
     put_key_value(&mut message, key, meta, &[]);
     message.freeze()
 }
@@ -210,16 +212,6 @@ pub fn meta_of(key_value: &[u8]) -> Result<KeyMeta, &'static str> {
         lease: LeaseId(lease),
         value_len: u32::try_from(value_len).map_err(|_| "its value is too long")?,
     })
-}
-
-/// What [`put_key_value`] writes. Caches keep the room that was made for it, and count only these bytes.
-fn key_value_len(key: &[u8], meta: &KeyMeta, value: &[u8]) -> usize {
-    let (created, modified) = (meta.create_revision.get(), meta.mod_revision.get());
-    let numbers = [created, modified, meta.version, meta.lease.0].map(i64::cast_unsigned);
-    let fields =
-        numbers.into_iter().chain([key.len() as u64, value.len() as u64]).filter_map(u64::checked_ilog2);
-    // A tag, and seven bits in a byte.
-    fields.map(|highest_bit| 2 + highest_bit as usize / 7).sum::<usize>() + key.len() + value.len()
 }
 
 fn put_key_value(to: &mut BytesMut, key: &[u8], meta: &KeyMeta, value: &[u8]) {

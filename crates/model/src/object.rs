@@ -15,6 +15,17 @@ pub struct KeyMeta {
     pub value_len: u32,
 }
 
+impl KeyMeta {
+    /// The bytes of etcd's `KeyValue` of this version in protobuf, with a key and a value of these lengths.
+    pub fn key_value_len(&self, key_len: usize, value_len: usize) -> usize {
+        let numbers = [self.create_revision.get(), self.mod_revision.get(), self.version, self.lease.0];
+        let fields = numbers.map(i64::cast_unsigned).into_iter().chain([key_len as u64, value_len as u64]);
+        // Zero is left out; any other has a tag, and seven bits in a byte.
+        let heads = fields.filter_map(u64::checked_ilog2).map(|highest_bit| 2 + highest_bit as usize / 7);
+        heads.sum::<usize>() + key_len + value_len
+    }
+}
+
 /// What a change did to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {

@@ -1,8 +1,6 @@
 use bytes::Bytes;
 use model::{Key, KeyMeta, Revision};
 
-use crate::schema::key_value_len;
-
 /// What a snapshot will hold: every live key with the revision of its last change, and what the newest revision deleted.
 ///
 /// Memory: the keys, and 32 bytes for each.
@@ -35,7 +33,8 @@ impl Catalogue {
     /// Adds a live key.
     pub fn add(&mut self, key: &Key, meta: &KeyMeta) {
         // A request has at most 4 GiB, and so has what a store was ever given.
-        let len = u32::try_from(key_value_len(key.as_slice().len(), meta)).unwrap_or(u32::MAX);
+        let len = meta.key_value_len(key.as_slice().len(), meta.value_len as usize);
+        let len = u32::try_from(len).unwrap_or(u32::MAX);
         self.push(key.as_slice(), meta.mod_revision, Some(len));
     }
 

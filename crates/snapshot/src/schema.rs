@@ -1,8 +1,7 @@
 //! Names and keys of etcd's records, as etcd 3.7 has them (`server/storage/schema`, `server/storage/mvcc`).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use model::{KeyMeta, Revision};
-use prost::encoding::encoded_len_varint;
+use model::Revision;
 
 /// The version of etcd whose buckets these are, as a file and etcd's `Snapshot` tell it. 3.7 has the same ones, and takes such a file;
 /// 3.6 does not start on one that says 3.7.
@@ -66,12 +65,4 @@ pub(crate) fn read_revision_key(mut key: &[u8]) -> Option<(Revision, bool)> {
     };
     let revision = key.try_get_i64().ok().filter(|revision| *revision >= 0)?;
     (key.try_get_u8().ok()? == SEPARATOR).then_some((Revision::new(revision), is_tombstone))
-}
-
-/// The length of an encoded `KeyValue`.
-pub(crate) fn key_value_len(key_len: usize, meta: &KeyMeta) -> usize {
-    let bytes = |len: usize| if len == 0 { 0 } else { 1 + encoded_len_varint(len as u64) + len };
-    let number = |number: i64| if number == 0 { 0 } else { 1 + encoded_len_varint(number.cast_unsigned()) };
-    let numbers = [meta.create_revision.get(), meta.mod_revision.get(), meta.version, meta.lease.0];
-    bytes(key_len) + bytes(meta.value_len as usize) + numbers.into_iter().map(number).sum::<usize>()
 }

@@ -225,7 +225,7 @@ proptest! {
             value_len: u32::try_from(value_len).unwrap(),
         };
         let version = Version { meta, value: vec![1; value_len].into() };
-        let said = crate::schema::key_value_len(key.as_slice().len(), &meta);
+        let said = meta.key_value_len(key.as_slice().len(), meta.value_len as usize);
         prop_assert_eq!(said, key_value(&key, &version).len());
     }
 }

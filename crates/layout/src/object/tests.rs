@@ -26,7 +26,7 @@ proptest! {
         let expected = Bytes::from(message.encode_to_vec());
         prop_assert_eq!(space.decode_object(&record, &sealed), Ok(Object::Put(expected.clone())));
         prop_assert_eq!(key_value_of(&sealed), expected.clone());
-        prop_assert_eq!(key_value_len(key.as_slice(), &meta, &value), expected.len());
+        prop_assert_eq!(meta.key_value_len(key.as_slice().len(), value.len()), expected.len());
         let other = space.object_key(key.as_slice(), Revision::FIRST);
         prop_assert_eq!(split_revision(&record), Some((split_revision(&other).unwrap().0, meta.mod_revision)));
         let value_len = u32::try_from(value.len()).unwrap();
