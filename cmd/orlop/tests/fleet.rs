@@ -26,6 +26,7 @@ use clients::{
 use cluster::Cluster;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use members::{Member, PATIENT, members, members_with};
+use program::Program;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -1060,6 +1061,27 @@ async fn who_has_a_longer_lease_than_the_leader_complains_at_the_leaders_pace() 
     leader.ready().await;
     let _others = ["b", "c"].map(|name| Member::start_with(&cluster, name, &["--leader-lease=1h"]));
     leader.program.log_line("the servers b, c do not reach this one");
+}
+
+/// As when the address of a pod is given to another one.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_write_is_forwarded_to_where_another_store_serves_its_clients() {
+    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let [mut leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    leader.program.signal(Signal::KILL);
+    leader.program.wait();
+    let (data, url) = (
+        format!("--data-dir={}", dir.path().display()),
+        format!("--listen-client-urls=http://{}", leader.peer),
+    );
+    let mut stranger = Program::start(&[&data, &url]);
+    stranger.greeting();
+    // Until the lease of the leader is over.
+    while put(&other.connect_again().await, "key", "1").await.is_err() {
+        pause().await;
+    }
+    assert_eq!(get(&connect(&leader.peer).await, "key").await, None);
+    assert_eq!(get(&other.connect().await, "key").await.as_deref(), Some("1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,16 +18,19 @@ pub fn introduction(cluster_id: u64, name: &str) -> HeaderMap {
 /// Who has answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Met {
-    /// Who was meant, as far as one can tell.
+    /// Who was meant.
     Peer,
     /// A server of another store, where the leader should be: heartbeats find that, and end this process when it stays so.
     Stranger,
 }
 
-/// Says what is wrong when somebody else than `peer` has answered. One of an earlier version does not say who it is.
+/// Says what is wrong when somebody else than `peer` has answered.
 pub(super) fn check(answer: &HeaderMap, cluster_id: u64, peer: &Peer) -> Result<Met, String> {
     let number = |name| answer.get(name)?.to_str().ok()?.parse::<u64>().ok();
-    let Some((cluster, member)) = number(CLUSTER_HEADER).zip(number(MEMBER)) else { return Ok(Met::Peer) };
+    let Some((cluster, member)) = number(CLUSTER_HEADER).zip(number(MEMBER)) else {
+        // A port for clients, of this or any other store, would carry out the writes that are forwarded to it.
+        return Err("what answers there is no peer port of Orlop: --advertise-peer-urls has to lead to --listen-peer-urls".to_owned());
+    };
     if member == member_id(cluster_id, &peer.name) {
         return Ok(Met::Peer);
     }
@@ -45,12 +48,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_is_meant_is_believed_and_who_does_not_say() {
+    fn only_who_is_meant_is_believed() {
         let owner = Peer { name: "a".to_owned(), term: 0, url: String::new() };
         let leader = Peer { term: 3, ..owner.clone() };
         for (answer, as_owner, as_leader) in [
             (introduction(7, "a"), true, true),
-            (HeaderMap::new(), true, true),
+            (HeaderMap::new(), false, false),
             (introduction(7, "b"), false, false),
             (introduction(8, "a"), false, true),
         ] {

@@ -64,14 +64,24 @@ async fn read_headers(stream: &mut TcpStream) {
     }
 }
 
-/// A connection whose first request is answered: with the headers `:status: 200`, and nothing else.
+/// A connection whose first request is answered: with the headers `:status: 200`, and who is there.
 async fn served(listener: &TcpListener) -> TcpStream {
     let (mut stream, _) = listener.accept().await.unwrap();
     stream.write_all(&SETTINGS).await.unwrap();
     let mut preface = [0; 24];
     stream.read_exact(&mut preface).await.unwrap();
     read_headers(&mut stream).await;
-    stream.write_all(&[0, 0, 1, HEADERS, 5, 0, 0, 0, 1, 0x88]).await.unwrap();
+    let mut headers = vec![0x88];
+    for (name, value) in &introduction::introduction(7, "leader") {
+        // RFC 7541, 6.2.2: literal, with a new name.
+        headers.push(0);
+        for text in [name.as_str().as_bytes(), value.as_bytes()] {
+            headers.push(u8::try_from(text.len()).unwrap());
+            headers.extend(text);
+        }
+    }
+    let head = [0, 0, u8::try_from(headers.len()).unwrap(), HEADERS, 5, 0, 0, 0, 1];
+    stream.write_all(&[&head[..], &headers].concat()).await.unwrap();
     stream
 }
 

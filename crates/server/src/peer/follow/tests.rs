@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Streaming};
+use tower::util::MapResponseLayer;
 
 use std::pin::Pin;
 
@@ -107,7 +108,11 @@ impl Source {
     async fn serve(self, supervisor: &Supervisor) -> Member {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (name, url) = (self.name, format!("http://{}", listener.local_addr().unwrap()));
-        let server = Server::builder().add_service(PeerServer::new(self));
+        let introduce = MapResponseLayer::new(move |mut answer: http::Response<tonic::body::Body>| {
+            answer.headers_mut().extend(fleet::introduction(7, name));
+            answer
+        });
+        let server = Server::builder().layer(introduce).add_service(PeerServer::new(self));
         let serving = server.serve_with_incoming(TcpListenerStream::new(listener));
         supervisor.spawn("source", TaskKind::Request, serving);
         member(name, vec![url])

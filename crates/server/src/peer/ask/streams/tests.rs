@@ -58,7 +58,12 @@ impl Leader {
     async fn serve(self, request: http::Request<Incoming>) -> Result<http::Response<Body>, Infallible> {
         let method = request.uri().path().strip_prefix("/orlop.peer.v1.Peer/");
         self.calls.lock().extend(method.map(str::to_owned));
-        if method.is_none() || (self.is_older && method == Some("ConfirmEach")) {
+        if method.is_none() {
+            let mut answer = http::Response::new(Body::empty());
+            *answer.headers_mut() = fleet::introduction(7, "a");
+            return Ok(answer);
+        }
+        if self.is_older && method == Some("ConfirmEach") {
             return Ok(Status::unimplemented("").into_http());
         }
         Ok(Grpc::new(SmallCodec::default()).streaming(self, request).await)
