@@ -6,6 +6,8 @@ use model::{Event, KeyRange, Revision};
 use thiserror::Error;
 
 /// The past, as far as it was not compacted.
+///
+/// A session keeps the futures of these calls, and does not poll them while its client takes nothing: they must not hold what others wait for.
 #[async_trait]
 pub trait History: Send + Sync + 'static {
     /// The next step's worth of what happened in `range` from `from` on.

@@ -20,6 +20,9 @@ const UPDATE_BYTES_MAX: usize = 1 << 20;
 /// What so many events replaced is looked up at a time: one after the other, each may take a call to the engine.
 const LOOKED_UP_AT_ONCE_MAX: usize = 32;
 
+/// An answer of history on its way.
+type Pending<T> = Pin<Box<dyn Future<Output = Result<T, HistoryError>> + Send>>;
+
 /// One client's stream: its watchers, and what to send next.
 ///
 /// Bounds: the client's requests bound the number of watchers; each holds at most a few hundred references to
@@ -73,6 +76,8 @@ struct Staged {
     whole: Vec<(Arc<Event>, Option<Bytes>)>,
     /// For so many of the others it was looked up together.
     looked_up: usize,
+    /// What the first of the others replaced, on its way: it survives for the same reason as [`Session::reading`].
+    previous: Option<Pending<Option<Bytes>>>,
     /// Of values in `whole`.
     bytes: usize,
     /// What the header says: every event of the watcher at or below it has been sent with this update.
@@ -82,7 +87,45 @@ struct Staged {
 impl Staged {
     fn new(id: WatchId, events: Vec<Arc<Event>>, revision: Revision) -> Staged {
         let whole = Vec::with_capacity(events.len());
-        Staged { id, events: events.into_iter(), whole, looked_up: 0, bytes: 0, revision }
+        Staged { id, events: events.into_iter(), whole, looked_up: 0, previous: None, bytes: 0, revision }
+    }
+
+    /// What `first` replaced, which is the first of the events. Cancel-safety: the next call goes on where this one was.
+    async fn previous(
+        &mut self,
+        history: &Arc<dyn History>,
+        first: &Arc<Event>,
+    ) -> Result<Option<Bytes>, HistoryError> {
+        let pending = self.previous.get_or_insert_with(|| {
+            let mut together = Vec::new();
+            if self.looked_up == 0 {
+                let next = looked_up_together(self.events.as_slice());
+                self.looked_up = next.len();
+                together.extend_from_slice(if next.len() > 1 { next } else { &[] });
+            }
+            let (history, first) = (history.clone(), first.clone());
+            Box::pin(async move {
+                if !together.is_empty()
+                    && let Some(error) = history.look_up(&together).await
+                {
+                    return Err(error);
+                }
+                history.previous(&first).await
+            })
+        });
+        let previous = pending.await;
+        self.previous = None;
+        previous
+    }
+
+    /// Moves the first of the events to those that are whole.
+    fn complete_first(&mut self, previous: Option<Bytes>) {
+        let Some(event) = self.events.next() else { return };
+        // Another watcher has found it meanwhile: what was on its way for the others ends with this, and is asked for again.
+        let is_overtaken = self.previous.take().is_some();
+        self.looked_up = if is_overtaken { 0 } else { self.looked_up.saturating_sub(1) };
+        self.bytes += event.key_value.len() + previous.as_ref().map_or(0, Bytes::len);
+        self.whole.push((event, previous));
     }
 }
 
@@ -104,7 +147,7 @@ struct Reading {
     from: Revision,
     /// How far everything was handed out before.
     position: Revision,
-    page: Pin<Box<dyn Future<Output = Result<HistoryPage, HistoryError>> + Send>>,
+    page: Pending<HistoryPage>,
 }
 
 /// A new watcher.
@@ -346,18 +389,8 @@ impl Session {
             // Of many who watch, the first one has looked it up.
             let at_hand = if wants_previous { event.previous() } else { None };
             let is_missing = wants_previous && at_hand.is_none() && !change.previous.is_none();
-            if is_missing && staged.looked_up == 0 {
-                let next = looked_up_together(staged.events.as_slice());
-                // Before: if this future is dropped, the next one asks for each alone, and gets on however often that happens.
-                staged.looked_up = next.len();
-                if next.len() > 1
-                    && let Some(error) = self.history.look_up(next).await
-                {
-                    return Err(error);
-                }
-            }
             let previous = match is_missing {
-                true => match self.history.previous(event).await {
+                true => match staged.previous(&self.history, &event.clone()).await {
                     Ok(previous) => previous,
                     Err(HistoryError::Compacted(_)) if is_planted(PlantedBug::PreviousLeftOut) => None,
                     Err(HistoryError::Compacted(compacted)) => {
@@ -367,9 +400,7 @@ impl Session {
                 },
                 false => at_hand,
             };
-            staged.bytes += event.key_value.len() + previous.as_ref().map_or(0, Bytes::len);
-            staged.whole.extend(staged.events.next().map(|event| (event, previous)));
-            staged.looked_up = staged.looked_up.saturating_sub(1);
+            staged.complete_first(previous);
         }
         staged.bytes = 0;
         let events = std::mem::take(&mut staged.whole);

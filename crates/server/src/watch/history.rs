@@ -31,11 +31,8 @@ impl PartitionHistory {
 impl History for PartitionHistory {
     async fn events(&self, from: Revision, range: &KeyRange) -> Result<HistoryPage, HistoryError> {
         self.reads.inc();
-        // It holds a snapshot, which keeps in the engine whatever is replaced meanwhile.
         let (keys, range) = (self.keys.clone(), range.clone());
-        let read = in_own_task(async move { keys.events(from, &range).await }).await;
-        let page =
-            read.map_err(|stopped| HistoryError::Unavailable(stopped.to_string()))?.map_err(history_error)?;
+        let page = read(async move { keys.events(from, &range).await }).await?;
         Ok(HistoryPage { events: page.events, through: page.through })
     }
 
@@ -44,13 +41,25 @@ impl History for PartitionHistory {
     }
 
     async fn look_up(&self, events: &[Arc<Event>]) -> Option<HistoryError> {
-        let failure = self.keys.look_up_previous(events).await.err().map(history_error);
+        let (keys, events) = (self.keys.clone(), events.to_vec());
+        let failure = read(async move { keys.look_up_previous(&events).await }).await.err();
         failure.filter(|failure| matches!(failure, HistoryError::Unavailable(_)))
     }
 
     async fn previous(&self, event: &Arc<Event>) -> Result<Option<Bytes>, HistoryError> {
-        self.keys.previous(event).await.map_err(history_error)
+        let (keys, event) = (self.keys.clone(), event.clone());
+        read(async move { keys.previous(&event).await }).await
     }
+}
+
+/// A read may hold a turn at the disk, or a snapshot, which keeps in the engine whatever is replaced meanwhile.
+async fn read<T: Send + 'static>(
+    work: impl Future<Output = Result<T, ReadFailure>> + Send + 'static,
+) -> Result<T, HistoryError> {
+    in_own_task(work)
+        .await
+        .map_err(|stopped| HistoryError::Unavailable(stopped.to_string()))?
+        .map_err(history_error)
 }
 
 fn history_error(failure: ReadFailure) -> HistoryError {

@@ -21,12 +21,19 @@ struct Past {
     compacted: Mutex<Option<Revision>>,
     /// How large the versions are that were replaced; as long as their revisions where it is 0.
     previous_bytes: AtomicUsize,
-    /// Has every other look-up of a replaced version wait, if it is odd.
-    looked_up: AtomicUsize,
+    /// Each look-up of replaced versions has to be polled twice.
+    is_slow: AtomicBool,
     /// How many events what they replaced was looked up for, each time.
     looked_up_together: Mutex<Vec<usize>>,
     /// Nothing can be read at the moment.
     is_out_of_reach: AtomicBool,
+}
+
+impl Past {
+    async fn take_time(&self) {
+        let mut waits = self.is_slow.load(Ordering::Relaxed);
+        poll_fn(|_| if std::mem::take(&mut waits) { Poll::Pending } else { Poll::Ready(()) }).await;
+    }
 }
 
 #[async_trait]
@@ -56,6 +63,7 @@ impl History for Past {
 
     async fn look_up(&self, events: &[Arc<Event>]) -> Option<HistoryError> {
         self.looked_up_together.lock().push(events.len());
+        self.take_time().await;
         let is_out_of_reach = self.is_out_of_reach.load(Ordering::Relaxed);
         is_out_of_reach.then(|| HistoryError::Unavailable("out of reach".to_owned()))
     }
@@ -64,11 +72,7 @@ impl History for Past {
         if let Some(compacted) = self.compacted().filter(|&compacted| event.change.revision < compacted) {
             return Err(HistoryError::Compacted(compacted));
         }
-        if self.looked_up.load(Ordering::Relaxed) > 0
-            && self.looked_up.fetch_add(1, Ordering::Relaxed) % 2 == 1
-        {
-            std::future::pending::<()>().await;
-        }
+        self.take_time().await;
         let previous = event.change.previous;
         let value = match self.previous_bytes.load(Ordering::Relaxed) {
             0 => Bytes::from(previous.get().to_string()),
@@ -235,7 +239,7 @@ fn an_update_is_cut_between_revisions_by_all_that_is_in_it() {
     assert_eq!(line(poll(&mut late)), "progress -1 5");
 }
 
-/// Each message of the client drops the future, and the store may have forgotten what was looked up before.
+/// Each message of the client drops the future: kube-apiserver asks for progress every 100 ms, which TiKV may take for a read.
 #[test]
 fn what_a_large_revision_replaced_is_looked_up_once_however_often_the_client_interrupts() {
     let mut store = Store::new();
@@ -243,10 +247,27 @@ fn what_a_large_revision_replaced_is_looked_up_once_however_often_the_client_int
     let mut session = store.session();
     session.watch(request("a", "d", None)).unwrap();
     store.commit(&[vec![("a", true), ("b", true), ("c", true)]]);
-    store.past.looked_up.store(1, Ordering::Relaxed);
-    let interrupted = std::iter::repeat_with(|| poll(&mut session)).take(3);
+    store.past.is_slow.store(true, Ordering::Relaxed);
+    // Once for all together, and once for each: this store has forgotten them again.
+    let interrupted = std::iter::repeat_with(|| poll(&mut session)).take(4);
     assert!(interrupted.into_iter().all(|update| update.is_none()));
     assert_eq!(line(poll(&mut session)), "0 [del a@3<2, del b@3<2, del c@3<2] 3");
+}
+
+#[test]
+fn a_look_up_that_another_watcher_has_overtaken_is_not_taken_for_the_next_event() {
+    let mut store = Store::new();
+    store.put("a");
+    store.commit(&[vec![("b", false), ("c", false)]]);
+    let mut session = store.session();
+    session.watch(request("a", "d", None)).unwrap();
+    store.commit(&[vec![("a", true), ("b", true), ("c", true)]]);
+    store.past.is_slow.store(true, Ordering::Relaxed);
+    assert!(poll(&mut session).is_none());
+    store.past.is_slow.store(false, Ordering::Relaxed);
+    assert!(store.past.batches.lock()[2].events[0].keep_previous("2".into()));
+    assert_eq!(line(poll(&mut session)), "0 [del a@4<2, del b@4<3, del c@4<3] 4");
+    assert_eq!(*store.past.looked_up_together.lock(), [3, 2]);
 }
 
 /// One after the other, each may take a call to the engine.
