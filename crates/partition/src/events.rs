@@ -302,7 +302,12 @@ impl Shared {
                 }
             }
         });
-        self.values.load(found.collect(), from).await
+        let key_values = self.values.load(found.collect(), from).await?;
+        // What was read is in the cache now, and the name of a deleted object never comes again to take its place.
+        for deletion in changes.iter().filter(|change| matches!(change.kind, ChangeKind::Delete)) {
+            self.values.deleted(&self.space.object_key(deletion.key.as_slice(), deletion.revision));
+        }
+        Ok(key_values)
     }
 
     /// The first slot whose revision is not below `from`, or the one after the newest.

@@ -71,9 +71,15 @@ impl Values {
     /// Takes note of a change that has become durable, and whose object is at `object_key`.
     pub(crate) fn changed(&self, object_key: &[u8], event: &Event) {
         match &self.cache {
-            Some(cache) if event.is_delete() => cache.delete(object_key),
-            Some(cache) => cache.insert(object_key, event.key_value.clone()),
-            None => {}
+            Some(cache) if !event.is_delete() => cache.insert(object_key, event.key_value.clone()),
+            _ => self.deleted(object_key),
+        }
+    }
+
+    /// Takes note of a deletion, whose tombstone is at `object_key`. It may be long ago.
+    pub(crate) fn deleted(&self, object_key: &[u8]) {
+        if let Some(cache) = &self.cache {
+            cache.delete(object_key);
         }
     }
 

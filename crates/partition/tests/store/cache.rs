@@ -1,7 +1,7 @@
 //! What is read of a store that fits into the cache comes from there, however much has been written.
 
 use engine::fault::ReadFault;
-use model::{KeyRange, RangeOp, ReadRevision};
+use model::{KeyRange, RangeOp, ReadRevision, Revision};
 use partition::{Applied, Settings};
 
 use crate::common::{Machine, retentive};
@@ -15,12 +15,8 @@ const KEYS: usize = 200;
 const ROUNDS: usize = 20;
 
 /// Writes many versions of the keys that `name` gives for a round and a number, and deletes those that the next round has not.
-/// Then, with an engine that answers no read, asks the owner and its follower for all keys and for what some more writes replace.
-async fn nothing_is_read_from_the_engine(name: fn(usize, usize) -> String) {
-    let owner = Machine::start(Settings { cache_bytes_max: CACHE_BYTES, ..retentive() }).await;
-    let (follower, _candidate) = owner.follower(7).await;
-    let wire = Wire::from(&owner);
-    ask(&follower, &owner);
+/// Returns their value.
+async fn write_rounds(owner: &Machine, name: fn(usize, usize) -> String) -> String {
     let value = "v".repeat(VALUE_BYTES);
     for (round, number) in (1..=ROUNDS).flat_map(|round| (0..KEYS).map(move |number| (round, number))) {
         owner.put(&name(round, number), &value).await;
@@ -28,6 +24,20 @@ async fn nothing_is_read_from_the_engine(name: fn(usize, usize) -> String) {
             owner.delete(&name(round - 1, number)).await;
         }
     }
+    value
+}
+
+fn pod(round: usize, number: usize) -> String {
+    format!("pod-{round}-{number}")
+}
+
+/// After [`write_rounds`], with an engine that answers no read, asks the owner and its follower for all keys and for what some more writes replace.
+async fn nothing_is_read_from_the_engine(name: fn(usize, usize) -> String) {
+    let owner = Machine::start(Settings { cache_bytes_max: CACHE_BYTES, ..retentive() }).await;
+    let (follower, _candidate) = owner.follower(7).await;
+    let wire = Wire::from(&owner);
+    ask(&follower, &owner);
+    let value = write_rounds(&owner, name).await;
     arrive(&follower.store.replica(), &wire).await;
     owner.engine.script_reads([ReadFault::Corrupt; 10]);
     let both = [&owner.store.keys, &follower.store.keys];
@@ -56,5 +66,20 @@ async fn objects_that_are_updated_in_turn_stay_in_the_cache() {
 
 #[tokio::test]
 async fn objects_that_were_deleted_make_room_for_others() {
-    nothing_is_read_from_the_engine(|round, number| format!("pod-{round}-{number}")).await;
+    nothing_is_read_from_the_engine(pod).await;
+}
+
+#[tokio::test]
+async fn a_watch_of_the_past_leaves_no_deleted_objects_in_the_cache() {
+    let owner = Machine::start(Settings { cache_bytes_max: CACHE_BYTES, ..retentive() }).await;
+    write_rounds(&owner, pod).await;
+    let owner = owner.restart().await;
+    let keys = &owner.store.keys;
+    let mut through = Revision::FIRST;
+    while through < keys.revision() {
+        through = keys.events(through.next(), &KeyRange::all()).await.unwrap().through;
+    }
+    owner.engine.script_reads([ReadFault::Corrupt; 10]);
+    let view = keys.view(ReadRevision::At(through)).await.unwrap();
+    assert_eq!(view.range(&RangeOp::of(KeyRange::all())).await.unwrap().versions.len(), KEYS);
 }
