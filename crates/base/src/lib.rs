@@ -1,5 +1,5 @@
-//! What every other crate takes from the world outside: time, randomness, tasks and the signal to stop; and how tasks
-//! that have something for one connection share a system call.
+//! What every other crate takes from the world outside: time, randomness, tasks and the signal to stop; how tasks
+//! that have something for one connection share a system call; and how lists give memory back.
 //!
 //! This is the only crate that may read a clock, draw random numbers or spawn a task, so that a simulation can
 //! put its own in their place. It must never depend on another crate of the project.
@@ -11,6 +11,7 @@ mod outbox;
 mod own_task;
 mod planted;
 mod random;
+mod room;
 mod tasks;
 mod trace;
 
@@ -25,5 +26,6 @@ pub use planted::is_found_by;
 pub use planted::{Planted, plant};
 pub use planted::{PlantedBug, is_planted};
 pub use random::{Random, SeededRandom, SystemRandom};
+pub use room::{fit, fit_if_sparse};
 pub use tasks::{BeginOnDrop, Cancelled, Failure, Shutdown, Spawn, Supervisor, TaskKind};
 pub use trace::{TRACE, step, traced};

@@ -2,6 +2,7 @@ use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::BitXor;
 
+use base::{fit, fit_if_sparse};
 use bytes::BufMut;
 
 use super::entry::{put_varint, take_varint, varint_len};
@@ -138,6 +139,7 @@ impl Leaf {
         let (start, end) = self.span(at);
         self.splice(at, start, end, 0);
         self.offsets.remove(at);
+        fit_if_sparse(&mut self.data);
     }
 
     /// Makes room for `len` bytes in the place of `start..end`, which lies in entry `at`, and moves the offsets behind it.
@@ -215,7 +217,7 @@ impl Leaf {
         leaf.data.extend_from_slice(&first[..leaf.prefix_len]);
         leaf.offsets.reserve_exact(range.len());
         leaf.extend(self, range);
-        leaf.data.shrink_to_fit();
+        fit(&mut leaf.data);
         leaf
     }
 
@@ -241,6 +243,7 @@ impl Leaf {
         let shared = shared_len(&self.key(0), &next.key(next.len() - 1));
         self.rebuild(shared);
         self.extend(next, 0..next.len());
+        fit_if_sparse(&mut self.data);
     }
 }
 

@@ -136,3 +136,20 @@ fn a_million_prefixed_keys_take_far_less_memory_than_their_bytes() {
     }
     assert!(index.memory() < bytes * 3 / 4, "{} of {bytes}", index.memory());
 }
+
+/// As when history is compacted: versions of each object have come beside it, and go again.
+#[test]
+fn leaves_give_back_the_room_of_what_was_removed() {
+    let key = |number: u64, version: u64| {
+        format!("/registry/pods/{:016x}/{version:08}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    };
+    let (mut aged, mut new) = (Index::new(), Index::new());
+    for (version, number) in (0..3).flat_map(|version| (0..3000).map(move |number| (version, number))) {
+        insert(&mut aged, key(number, version).as_bytes(), entry(1));
+    }
+    for number in 0..3000 {
+        assert!((0..2).all(|version| aged.remove(key(number, version).as_bytes()).is_some()));
+        insert(&mut new, key(number, 2).as_bytes(), entry(1));
+    }
+    assert!(aged.memory() < new.memory() * 3 / 2, "{} and {}", aged.memory(), new.memory());
+}

@@ -1,5 +1,7 @@
 use std::ops::Range;
 
+use base::{fit, fit_if_sparse};
+
 use super::entry::Entry;
 use super::keys::{Keys, make_room};
 use super::tags::{Tagged, Tags};
@@ -70,6 +72,9 @@ impl Entries {
         if let Some(moved) = self.cells.iter_mut().find(|other| usize::from(**other) == self.all.len()) {
             *moved = cell;
         }
+        fit_if_sparse(&mut self.tags.0);
+        fit_if_sparse(&mut self.cells);
+        fit_if_sparse(&mut self.all);
     }
 
     /// Hands out all keys and their entries, in order.
@@ -91,8 +96,8 @@ impl Entries {
 
     pub(super) fn shrink_to_fit(&mut self) {
         self.keys.shrink_to_fit();
-        self.tags.0.shrink_to_fit();
-        self.cells.shrink_to_fit();
-        self.all.shrink_to_fit();
+        fit(&mut self.tags.0);
+        fit(&mut self.cells);
+        fit(&mut self.all);
     }
 }

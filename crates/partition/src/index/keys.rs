@@ -1,5 +1,7 @@
 use std::cmp::Ordering;
 
+use base::{fit, fit_if_sparse};
+
 /// Keys in ascending order, packed into one piece of memory: what all begin with once, and behind it the rest of each.
 ///
 /// Neighbours among Kubernetes' keys share half of their bytes. By itself each would take these too, a pointer, a length
@@ -77,11 +79,13 @@ impl Keys {
         self.bytes.drain(start..end);
         let removed = offset(end - start);
         self.ends[at..].iter_mut().for_each(|end| *end -= removed);
+        fit_if_sparse(&mut self.bytes);
+        fit_if_sparse(&mut self.ends);
     }
 
     pub(super) fn shrink_to_fit(&mut self) {
-        self.bytes.shrink_to_fit();
-        self.ends.shrink_to_fit();
+        fit(&mut self.bytes);
+        fit(&mut self.ends);
     }
 
     fn prefix(&self) -> &[u8] {
@@ -126,6 +130,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn the_room_of_keys_that_were_removed_is_given_back() {
+        let mut keys = Keys::default();
+        (0..500).for_each(|at| keys.insert(at, format!("{at:03}-some-deployment-name-abcde").as_bytes()));
+        (0..400).for_each(|_| keys.remove(0));
+        assert!(keys.bytes.capacity() < keys.bytes.len() * 3 / 2, "{}", keys.bytes.capacity());
+    }
 
     proptest! {
         /// Of few letters, so that keys begin alike, are the beginning of others, and come again.
