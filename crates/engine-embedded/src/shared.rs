@@ -121,6 +121,8 @@ impl Shared {
             && let Some(spare) = spare.take()
             && fs.remove(&spare.name).is_ok()
         {
+            // An open file keeps its space.
+            drop(spare);
             reserve = set_aside(fs, &self.config).unwrap_or(0);
         }
         if reserve == 0 {

@@ -234,6 +234,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn who_asks_for_a_reclaim_goes_before_the_rewriting_that_nobody_waits_for() {
+        let upkeep = upkeep_alone(&SimFs::default()).await;
+        let signals = &upkeep.shared.signals;
+        let _answered = signals.reclaim();
+        upkeep.reclaim_worst();
+        let next = || signals.take(Some(Duration::from_millis(1)));
+        assert!(matches!((next(), next()), (Work::Reclaim(_), Work::Check)));
+    }
+
+    #[tokio::test]
     async fn a_reclaim_writes_the_hints_that_wait_but_not_on_a_full_disk_nor_at_the_end() {
         let fs = SimFs::default();
         let upkeep = upkeep_alone(&fs).await;

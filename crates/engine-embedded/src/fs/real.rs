@@ -16,6 +16,8 @@ pub(crate) const LOCK_NAME: &str = "LOCK";
 /// A directory of the machine's file system.
 pub(crate) struct RealFs {
     dir: PathBuf,
+    /// Stays open: an fsync of it that fails closes the engine, and so must not fail because connections have all descriptors.
+    handle: fs::File,
 }
 
 impl RealFs {
@@ -29,7 +31,7 @@ impl RealFs {
                 fs::File::open(parent)?.sync_all()?;
             }
         }
-        Ok(RealFs { dir: dir.to_owned() })
+        Ok(RealFs { dir: dir.to_owned(), handle: fs::File::open(dir)? })
     }
 
     fn open_with(&self, name: &str, options: &mut fs::OpenOptions) -> io::Result<Arc<dyn File>> {
@@ -59,7 +61,7 @@ impl Fs for RealFs {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        fs::File::open(&self.dir)?.sync_all()
+        self.handle.sync_all()
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -189,6 +191,15 @@ impl File for RealFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// It cannot be opened here either, if for another reason than in a process that has all the files that it may.
+    #[test]
+    fn a_directory_is_not_opened_to_be_synced() {
+        let parent = tempfile::tempdir().unwrap();
+        let real = RealFs::new(&parent.path().join("data")).unwrap();
+        fs::rename(parent.path().join("data"), parent.path().join("elsewhere")).unwrap();
+        real.sync_dir().unwrap();
+    }
 
     #[test]
     fn where_space_cannot_be_asked_for_it_is_written() {

@@ -45,7 +45,7 @@ struct Content {
     taken: usize,
     /// The disk cannot read what is there.
     unreadable: Option<usize>,
-    /// Names and handles.
+    /// Names and handles: its space is free when it has neither, as on Linux.
     names: usize,
 }
 
@@ -235,6 +235,7 @@ impl SimFs {
 
     fn handle(&self, name: &str, id: usize) -> Arc<dyn File> {
         let mut disk = self.disk.lock();
+        disk.files[id].names += 1;
         disk.open_most = disk.open_most.max(Arc::strong_count(&disk.open));
         Arc::new(SimFile {
             _open: disk.open.clone(),
@@ -354,6 +355,12 @@ struct Unlock(Arc<AtomicBool>);
 impl Drop for Unlock {
     fn drop(&mut self) {
         self.0.store(false, Ordering::SeqCst);
+    }
+}
+
+impl Drop for SimFile {
+    fn drop(&mut self) {
+        self.fs.disk.lock().unlink(self.id);
     }
 }
 

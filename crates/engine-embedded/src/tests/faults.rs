@@ -45,6 +45,7 @@ async fn on_a_full_disk_writes_are_refused_while_reads_and_deletions_go_on_and_m
     assert_eq!(dump(&engine).await.len(), count);
     // Once more, after a restart on the full disk.
     engine.close().await;
+    drop(engine);
     let engine = open(&fs).unwrap();
     assert!(matches!(engine.commit(put("more", vec![7; 1000])).await, Err(CommitError::NoSpace(_))));
     for number in 0..count * 3 / 4 {
@@ -351,6 +352,16 @@ async fn after_a_full_disk_the_next_segment_does_not_take_the_space_of_the_reser
     engine.reclaim().await.unwrap();
     assert!(fs.names().contains(&"RESERVE".to_owned()), "{:?}", fs.names());
     engine.commit(put("more", vec![7; 1000])).await.unwrap();
+}
+
+#[test]
+fn the_file_of_the_next_segment_gives_its_space_to_the_reserve() {
+    let fs = SimFs::default();
+    let (shared, _writer) = writer_alone(&fs);
+    fs.set_capacity(Some(fs.taken()));
+    crate::fs::Fs::remove(&fs, "RESERVE").unwrap();
+    let bytes = shared.config.segment_bytes;
+    assert!(shared.regain_reserve(&mut Some(allocate_spare(&fs, bytes, bytes).unwrap())));
 }
 
 #[tokio::test]

@@ -62,9 +62,12 @@ impl From<WalkError> for Failure {
 }
 
 impl Upkeep {
-    /// Rewrites the worst segments until little enough is dead.
+    /// Rewrites the worst segments until little enough is dead. Beside enough writes that is never: who asks for a reclaim goes first.
     pub(super) fn reclaim_worst(&self) {
         loop {
+            if self.shared.signals.has_reclaims() {
+                return self.shared.signals.check();
+            }
             let full = self.is_full();
             if !full && !self.shared.state.read().wants_reclaim(&self.shared.config) {
                 return;

@@ -120,6 +120,11 @@ impl Signals {
         answered
     }
 
+    /// Whether somebody waits for a reclaim that has not begun.
+    pub(crate) fn has_reclaims(&self) -> bool {
+        !self.wanted.lock().reclaims.is_empty()
+    }
+
     /// The most urgent work; waits for some, with `retry` no longer than that. When `retry` is zero nothing but the
     /// end goes before it.
     pub(crate) fn take(&self, retry: Option<Duration>) -> Work {
