@@ -390,12 +390,22 @@ async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<(Lead
     let urls = members.members.into_iter().flat_map(|member| member.client_urls).take(PD_MEMBERS_MAX);
     let mut reason = "the leader has no address".to_owned();
     for url in &leader.client_urls {
-        match connect(url, security).await {
+        match connect_with_leader(url, security).await {
             Ok(channel) => return Ok((Leader { url: url.clone(), channel, cluster_id }, urls.collect())),
             Err(error) => reason = format!("{url}: {error}"),
         }
     }
     Err(PdError(reason))
+}
+
+/// A member that is cut off from the others names for a minute who led before, and may be the first to answer each time. So that
+/// one has to say itself that it leads.
+async fn connect_with_leader(url: &String, security: &SecurityManager) -> Result<Channel, PdError> {
+    let channel = connect(url, security).await?;
+    match send(channel.clone(), GetMembersRequest::default()).await?.leader {
+        Some(leader) if leader.client_urls.contains(url) => Ok(channel),
+        _ => Err(PdError("it does not lead any more".to_owned())),
+    }
 }
 
 async fn connect(address: &str, security: &SecurityManager) -> Result<Channel, PdError> {

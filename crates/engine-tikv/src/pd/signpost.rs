@@ -121,11 +121,21 @@ mod tests {
 
     /// The address of a member of this cluster, and what answers there.
     async fn member_of(cluster_id: u64, others: &[&String]) -> (String, impl Future + use<>) {
+        member_led_by(None, cluster_id, others).await
+    }
+
+    /// As [`member_of`]; without a `leader` it names itself.
+    async fn member_led_by(
+        leader: Option<&String>,
+        cluster_id: u64,
+        others: &[&String],
+    ) -> (String, impl Future + use<>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let header = Some(ResponseHeader { cluster_id, error: None });
         let member = |url: &String| Member { client_urls: vec![format!("http://{url}")] };
-        let (members, leader) = (others.iter().copied().map(member).collect(), Some(member(&address)));
+        let (members, leader) =
+            (others.iter().copied().map(member).collect(), Some(member(leader.unwrap_or(&address))));
         let server = Server::builder().add_service(Signpost(GetMembersResponse { header, members, leader }));
         (address, server.serve_with_incoming(TcpIncoming::from_listener(listener, true, None).unwrap()))
     }
@@ -146,6 +156,20 @@ mod tests {
         }
         let error = leader().await.unwrap_err().to_string();
         assert!(error.contains(&old) && error.contains("refused"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_member_that_names_who_led_before_is_not_believed() {
+        let (leader, leads) = member_of(1, &[]).await;
+        let (former, follows) = member_led_by(Some(&leader), 1, &[]).await;
+        let (cut_off, lags) = member_led_by(Some(&former), 1, &[]).await;
+        let pd = Pd::new(&Config::new(vec![cut_off])).unwrap();
+        // Asked only when that one has failed: so it has answered first.
+        pd.members.lock().push(former);
+        tokio::select! {
+            found = pd.find_leader() => assert_eq!(found.unwrap().url, format!("http://{leader}")),
+            _ = async { tokio::join!(leads, follows, lags) } => unreachable!("they answer for ever"),
+        }
     }
 
     /// `tikv-client` would see to it, if it were given them.
