@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::limits::{MESSAGE_BYTES_MAX, READ_TIME_MAX, REQUEST_TIME_MAX};
+use crate::limits::{READ_TIME_MAX, REQUEST_TIME_MAX};
 use crate::pd::Pd;
 use crate::retry::Tries;
 
@@ -110,13 +110,17 @@ async fn make_in_time(config: &Config, pd: &Pd) -> Result<Made, String> {
 
 async fn make(config: &Config, pd: &Pd) -> Result<Made, String> {
     let at = config.clock.now();
-    Ok(Made { client: with_request_time(pd, REQUEST_TIME_MAX).await?, at })
+    Ok(Made { client: with_request_time(config, pd, REQUEST_TIME_MAX).await?, at })
 }
 
 /// A new client, each of whose requests may take so long.
-pub(crate) async fn with_request_time(pd: &Pd, time: Duration) -> Result<TransactionClient, String> {
+pub(crate) async fn with_request_time(
+    config: &Config,
+    pd: &Pd,
+    time: Duration,
+) -> Result<TransactionClient, String> {
     let settings = tikv_client::Config::default()
         .with_timeout(time)
-        .with_grpc_max_decoding_message_size(MESSAGE_BYTES_MAX);
+        .with_grpc_max_decoding_message_size(config.message_bytes_max);
     pd.new_client(settings).await.map_err(|error| error.to_string())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{Clock, SystemClock};
 use thiserror::Error;
 
-use crate::limits::GC_LIFETIME_MIN;
+use crate::limits::{GC_LIFETIME_MIN, MESSAGE_BYTES_MAX};
 
 /// What opening the engine needs to know.
 #[derive(Clone)]
@@ -24,6 +24,8 @@ pub struct Config {
     /// snapshots, and a minute after the last read where the process was killed. The last of them that is dropped waits for
     /// that, for as long as one request may take.
     pub releases_service: bool,
+    /// The largest message that is taken from TiKV: above the largest record.
+    pub message_bytes_max: usize,
     /// What deadlines and pauses go by. The timers of `tikv-client` are its own.
     pub clock: Arc<dyn Clock>,
 }
@@ -87,6 +89,7 @@ impl Config {
             collecting: Collecting::Here,
             service: "orlop".to_owned(),
             releases_service: false,
+            message_bytes_max: MESSAGE_BYTES_MAX,
             clock: Arc::new(SystemClock),
         }
     }

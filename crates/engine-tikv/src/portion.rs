@@ -47,9 +47,12 @@ impl Portion {
         self.records(values).min(own.map_or(usize::MAX, records_of))
     }
 
-    /// So many records were too many.
-    pub(crate) fn was_too_large(&self, records: usize) {
-        self.record_bytes.fetch_max(PORTION_BYTES * 2 / records.max(1), Ordering::Relaxed);
+    /// So many records, at least two, had more than so many bytes. Returns how many to ask for instead: not just half, as `tikv-client`
+    /// has TiKV make each answer that it refuses seven times.
+    pub(crate) fn was_too_large(&self, records: usize, bytes: usize) -> usize {
+        let each = bytes / records.max(1);
+        self.record_bytes.fetch_max(each, Ordering::Relaxed);
+        records_of(each).min(records / 2).max(1)
     }
 
     /// What came back: a portion that was larger than expected counts at once, a smaller one by and by.
@@ -88,6 +91,18 @@ fn expected_next(expected: usize, seen: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::MESSAGE_BYTES_MAX;
+
+    #[test]
+    fn after_one_answer_that_was_too_large_the_next_one_fits() {
+        // Those of Kubernetes' largest objects.
+        let fewer = Portion::default().was_too_large(PORTION_RECORDS_MAX, MESSAGE_BYTES_MAX);
+        assert!(fewer * (3 << 19) < MESSAGE_BYTES_MAX, "{fewer}");
+        assert_eq!(
+            [2, 3, 4].map(|records| Portion::default().was_too_large(records, MESSAGE_BYTES_MAX)),
+            [1, 1, 2]
+        );
+    }
 
     #[test]
     fn a_portion_holds_about_the_same_bytes_whatever_the_size_of_the_records() {
@@ -99,7 +114,7 @@ mod tests {
         assert_eq!(portion.records(true), PORTION_RECORDS_MAX);
         portion.seen(10, 10 * (256 << 10));
         assert_eq!(portion.records(true), 8, "a larger one counts at once");
-        portion.was_too_large(8);
+        assert_eq!(portion.was_too_large(8, MESSAGE_BYTES_MAX), 4);
         assert_eq!(portion.records(true), 4);
         portion.seen(1, 64 << 20);
         assert_eq!(portion.records(true), PORTION_RECORDS_MIN);

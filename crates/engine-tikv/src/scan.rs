@@ -136,8 +136,7 @@ impl Shared {
             match self.scan_once(at, &ask).await {
                 Ok(records) => return Ok(Found { complete: records.len() < ask.limit, records }),
                 Err(Failed::TooLarge(_)) if ask.limit > 1 => {
-                    self.portion.was_too_large(ask.limit);
-                    ask.limit /= 2;
+                    ask.limit = self.portion.was_too_large(ask.limit, self.config.message_bytes_max);
                 }
                 Err(failed) => return Err(failed.into()),
             }
@@ -172,7 +171,8 @@ impl Shared {
             );
             // The tries before were given up before they could be told of one.
             self.clear_orphans(vec![ask.piece.clone()]).await;
-            let client = with_request_time(&self.pd, SLOW_SCAN_TIME_MAX).await.map_err(unavailable)?;
+            let client =
+                with_request_time(&self.config, &self.pd, SLOW_SCAN_TIME_MAX).await.map_err(unavailable)?;
             ask.through(view(&client, at)).await.map_err(|error| match is_too_large(&error) {
                 true => Failed::TooLarge(text(&error)),
                 false => unavailable(text(&error)),

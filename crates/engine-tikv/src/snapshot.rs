@@ -73,9 +73,9 @@ impl TikvSnapshot {
             match self.shared.read_keys(&self.at, keys).await {
                 Ok(found) => pairs.extend(found),
                 Err(Failed::TooLarge(_)) if keys.len() > 1 => {
-                    self.shared.portion.was_too_large(keys.len());
-                    let (front, back) = keys.split_at(keys.len() / 2);
-                    waiting.extend([back, front]);
+                    let fewer =
+                        self.shared.portion.was_too_large(keys.len(), self.shared.config.message_bytes_max);
+                    waiting.extend(keys.chunks(fewer).rev());
                 }
                 Err(failed) => return Err(failed.into()),
             }

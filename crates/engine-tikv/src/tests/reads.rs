@@ -6,7 +6,7 @@ use bytes::Bytes;
 use engine::{Batch, Direction, Engine, KeySpan, Scan};
 use futures_util::FutureExt;
 
-use super::cluster::{Cluster, PacedClock, batch_of};
+use super::cluster::{Cluster, PacedClock, batch_of, values};
 use crate::Config;
 use crate::limits::REQUEST_TIME_MAX;
 
@@ -120,19 +120,29 @@ async fn split_points_are_the_borders_of_regions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_that_do_not_fit_into_one_message_come_in_several() {
+    const VALUE_BYTES: usize = 300 << 10;
     let cluster = Cluster::start();
     let engine = cluster.connect().await;
     let keys: Vec<Bytes> = (0..6).map(|number| key(&cluster, number)).collect();
-    for key in &keys {
+    let small = cluster.key("small");
+    for (key, bytes) in keys.iter().map(|key| (key, VALUE_BYTES)).chain([(&small, 1)]) {
         let mut batch = Batch::new();
-        batch.put(key.clone(), vec![7; 3 << 20]);
+        batch.put(key.clone(), vec![7; bytes]);
         engine.commit(batch).await.unwrap();
     }
-    // An engine that has seen nothing yet expects smaller records: more than fits would come at once.
-    let engine = cluster.connect().await;
-    let values = engine.snapshot().await.unwrap().get_many(&keys).await.unwrap();
-    assert!(values.iter().all(|value| value.as_ref().is_some_and(|value| value.len() == 3 << 20)));
-    let engine = cluster.connect().await;
+    // It asks for all at once, after it has seen small records.
+    let unwary = async || {
+        let engine =
+            cluster.connect_with(Config { message_bytes_max: 2 * VALUE_BYTES, ..cluster.config() }).await;
+        for _ in 0..10 {
+            values(&engine, &[&small, &small]).await;
+        }
+        assert!(engine.shared().portion.records(true) > keys.len());
+        engine
+    };
+    let found = unwary().await.snapshot().await.unwrap().get_many(&keys).await.unwrap();
+    assert!(found.iter().all(|value| value.as_ref().is_some_and(|value| value.len() == VALUE_BYTES)));
+    let engine = unwary().await;
     let scan = Scan {
         span: span(&cluster),
         direction: Direction::Forward,
