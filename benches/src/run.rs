@@ -182,7 +182,11 @@ async fn play(
         Err(_) => Some(format!("not done in {} s", scale.scenario_time_max.as_secs())),
     };
     // It may have been behind the last row.
-    failed.iter().for_each(|reason| progress(&format!("  failed: {reason}")));
+    if let Some(reason) = &failed {
+        progress(&format!("  failed: {reason}"));
+        // They go with the directory.
+        stage.running.ends_of_logs().for_each(|lines| progress(&lines));
+    }
     stage.running.stop().await?;
     Ok(stage.end(scenario, failed))
 }

@@ -1,6 +1,7 @@
 //! The loads. A scenario is played on an empty store and gives one row or more: what is written in one phase is what
 //! the next one reads.
 
+mod aged;
 mod cold;
 mod fleet;
 mod history;
@@ -47,6 +48,7 @@ enum Play {
     Fleet,
     Takeover { row: &'static str, is_killed: bool },
     Raw,
+    Aged,
     Size { keys: u64 },
 }
 
@@ -82,6 +84,8 @@ pub(crate) struct Scale {
     pub(crate) cold_keys: u64,
     /// Keys of the stores whose sizes are compared.
     pub(crate) sizes: Vec<u64>,
+    /// How often objects come and go until a server is old: 40,000 writes each time.
+    pub(crate) generations: u64,
     /// When a row of one system is given up.
     pub(crate) row_time_max: Duration,
     /// When a scenario on one system is given up.
@@ -102,6 +106,7 @@ impl Scale {
             start_keys: 1_000_000,
             cold_keys: 200_000,
             sizes: vec![10_000, 100_000, 1_000_000],
+            generations: 12,
             row_time_max: Duration::from_secs(600),
             scenario_time_max: Duration::from_secs(1800),
         }
@@ -120,6 +125,7 @@ impl Scale {
             start_keys: 100_000,
             cold_keys: 20_000,
             sizes: vec![10_000, 100_000],
+            generations: 2,
             row_time_max: Duration::from_secs(30),
             scenario_time_max: Duration::from_secs(180),
         }
@@ -241,6 +247,14 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     }
     let about = "what lies below: appended files, the engine by itself (floor), plain transactions (tikv-1)";
     add("raw", about, &raw::ROWS, 512, Play::Raw);
+    let about = "the same loads on a new server, and when many objects have come and gone there";
+    all.push(Scenario {
+        name: "aged".to_owned(),
+        about,
+        rows: aged::rows(),
+        value_bytes: 512,
+        play: Play::Aged,
+    });
     for &keys in &scale.sizes {
         let name = sizes::name(keys);
         let rows = sizes::PHASES.map(|phase| format!("size-{phase}/{name}")).to_vec();
@@ -298,6 +312,7 @@ impl Scenario {
             (Play::Fleet, _) => vec![Tikv(2), Tikv(3)],
             (Play::Takeover { .. }, _) => vec![Tikv(3)],
             (Play::Raw, _) => vec![Floor(0), Tikv(1)],
+            (Play::Aged, _) => vec![Orlop(1), Etcd, Tikv(1)],
             (Play::Size { keys: 100_000 }, _) => vec![Orlop(1), Orlop(10), Orlop(100), Orlop(1000)],
             (Play::Size { .. }, _) => vec![Orlop(1)],
             _ => vec![Orlop(1), Etcd],
@@ -341,6 +356,7 @@ impl Scenario {
                 takeover::play(stage, row, is_killed, self.value_bytes).await
             }
             Play::Raw => raw::play(stage, self.value_bytes).await,
+            Play::Aged => aged::play(stage, self.value_bytes).await,
             Play::Size { keys } => sizes::play(stage, keys, self.value_bytes).await,
         }
     }

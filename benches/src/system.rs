@@ -198,6 +198,11 @@ impl Running {
         if self.system.is_fleet() { self.spread().await } else { Ok(()) }
     }
 
+    /// The last lines that each server has logged.
+    pub(crate) fn ends_of_logs(&self) -> impl Iterator<Item = String> {
+        self.front.iter().map(Child::end_of_log)
+    }
+
     /// Asks those of this project's programs to stop, and waits for it: one that is built to learn from its work writes that down then.
     pub(crate) async fn stop(&mut self) -> Result<(), Error> {
         if matches!(self.system, System::Floor(_) | System::Orlop(_) | System::Tikv(_)) {

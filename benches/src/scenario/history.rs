@@ -115,8 +115,7 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
         let mut target = objects.newest();
         for due in [quiet, every * 3] {
             SystemClock.sleep_until(began + due).await;
-            let request = CompactionRequest { revision: target, physical: false };
-            let _: CompactionResponse = link.connection(0)?.call(&link.compact, &request).await?;
+            compact(&link, target, false).await?;
             target = objects.newest();
         }
         Ok::<_, Error>(())
@@ -128,6 +127,13 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
     if let Some(bytes) = stage.running.disk_bytes() {
         stage.extra(row, "disk MiB", bytes as f64 / f64::from(1 << 20));
     }
+    Ok(())
+}
+
+/// With `physical` it waits until the history is gone, which kube-apiserver does not.
+pub(super) async fn compact(link: &Link, revision: i64, physical: bool) -> Result<(), Error> {
+    let request = CompactionRequest { revision, physical };
+    let _: CompactionResponse = link.connection(0)?.call(&link.compact, &request).await?;
     Ok(())
 }
 

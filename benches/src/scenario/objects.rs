@@ -20,6 +20,8 @@ pub(super) const MANY: usize = 300;
 pub(super) struct Objects {
     kind: Kind,
     value: Bytes,
+    /// What is added to a number in its key.
+    offset: u64,
     /// By number; 0: there is none.
     revisions: RefCell<Vec<i64>>,
     /// The first number that nobody has taken.
@@ -31,12 +33,21 @@ impl Objects {
         Rc::new(Objects { kind, value: requests::value(value_bytes), ..Objects::default() })
     }
 
+    /// None yet of the same kind and size, whose keys are those of the numbers from `offset` on.
+    pub(super) fn like(&self, offset: u64) -> Rc<Objects> {
+        Rc::new(Objects { kind: self.kind, value: self.value.clone(), offset, ..Objects::default() })
+    }
+
+    fn key(&self, number: u64) -> Bytes {
+        self.kind.key(self.offset + number)
+    }
+
     /// The newest revision of any of them.
     pub(super) fn newest(&self) -> i64 {
         self.revisions.borrow().iter().copied().max().unwrap_or(0)
     }
 
-    fn len(&self) -> u64 {
+    pub(super) fn len(&self) -> u64 {
         self.revisions.borrow().len() as u64
     }
 
@@ -80,7 +91,7 @@ impl Objects {
     /// Creates the next object; returns its number and revision.
     pub(super) async fn create(&self, turn: &Turn, lease: i64) -> Result<(u64, i64), Error> {
         let number = self.take(1);
-        let request = requests::create(self.kind.key(number), self.value.clone(), lease);
+        let request = requests::create(self.key(number), self.value.clone(), lease);
         let revision = Self::txn(turn, request).await?;
         self.set(number, revision);
         Ok((number, revision))
@@ -94,7 +105,7 @@ impl Objects {
     /// As [`Objects::update`]; returns the revision.
     pub(super) async fn updated_at(&self, turn: &Turn, clients: usize) -> Result<Option<i64>, Error> {
         let Some(number) = self.own(turn, clients) else { return Ok(None) };
-        let request = requests::update(self.kind.key(number), self.value.clone(), self.revision(number));
+        let request = requests::update(self.key(number), self.value.clone(), self.revision(number));
         let revision = Self::txn(turn, request).await?;
         self.set(number, revision);
         Ok(Some(revision))
@@ -107,14 +118,14 @@ impl Objects {
         if revision == 0 {
             return Ok(None);
         }
-        Self::txn(turn, requests::delete(self.kind.key(number), revision)).await?;
+        Self::txn(turn, requests::delete(self.key(number), revision)).await?;
         self.set(number, 0);
         Ok(Some(1))
     }
 
     /// Reads an object.
     pub(super) async fn get(&self, turn: &Turn, number: u64) -> Result<(), Error> {
-        let request = requests::get(self.kind.key(number));
+        let request = requests::get(self.key(number));
         let connection = turn.link.connection(turn.client)?;
         let answer: RangeResponse = connection.call(&turn.link.range, &request).await?;
         match answer.kvs.first() {
@@ -246,6 +257,21 @@ pub(super) async fn create_each(stage: &Stage<'_>, objects: &Rc<Objects>, count:
     drive(&stage.link, Pace::full(MANY, stage.scale.scenario_time_max), operation).await.map(drop)
 }
 
+/// Updates each object once.
+pub(super) async fn update_each(stage: &Stage<'_>, objects: &Rc<Objects>) -> Result<(), Error> {
+    let objects = objects.clone();
+    let operation = move |turn: Turn| {
+        let objects = objects.clone();
+        async move {
+            match turn.client as u64 + turn.round * (MANY as u64) < objects.len() {
+                true => objects.update(&turn, MANY).await,
+                false => Ok(None),
+            }
+        }
+    };
+    drive(&stage.link, Pace::full(MANY, stage.scale.scenario_time_max), operation).await.map(drop)
+}
+
 async fn create_together(stage: &Stage<'_>, objects: &Rc<Objects>, count: u64) -> Result<(), Error> {
     let objects = objects.clone();
     let operation = move |turn: Turn| {
@@ -256,7 +282,7 @@ async fn create_together(stage: &Stage<'_>, objects: &Rc<Objects>, count: u64) -
             }
             let from = objects.take(FILL_OBJECTS);
             let numbers = from..count.min(from + FILL_OBJECTS);
-            let puts = numbers.clone().map(|number| (objects.kind.key(number), objects.value.clone()));
+            let puts = numbers.clone().map(|number| (objects.key(number), objects.value.clone()));
             let revision = Objects::txn(&turn, requests::fill(puts)).await?;
             numbers.for_each(|number| objects.set(number, revision));
             Ok(Some(FILL_OBJECTS))

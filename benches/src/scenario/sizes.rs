@@ -1,7 +1,9 @@
 //! The same loads on stores of different sizes: what an operation costs should not depend on how much is there.
 
+use std::rc::Rc;
+
 use super::Stage;
-use super::objects::{MANY, creating, deleting, fill, reading, updating};
+use super::objects::{MANY, Objects, creating, deleting, fill, reading, updating};
 use super::pods::{counting, listing, probing};
 use super::watches::{Written, watched};
 use crate::connection::Error;
@@ -26,24 +28,33 @@ pub(super) async fn play(stage: &mut Stage<'_>, keys: u64, value_bytes: usize) -
         return Ok(());
     }
     let objects = fill(stage, PODS, keys, value_bytes).await?;
-    let pace = Pace::full(MANY, stage.scale.phase);
     for phase in PHASES {
-        let row = format!("size-{phase}/{}", name(keys));
-        if !stage.wants(&row) {
-            continue;
-        }
-        let link = stage.link.clone();
-        match phase {
-            "list" => stage.measure(&row, listing(&link, pace.time, false, keys)).await?,
-            "stream" => stage.measure(&row, listing(&link, pace.time, true, keys)).await?,
-            "count" => stage.measure(&row, counting(&link, pace.time, keys)).await?,
-            "probe" => stage.measure(&row, probing(&link, pace.time)).await?,
-            "watch" => watched(stage, &row, WATCHERS, (&objects, Written::Updates)).await.map(|()| None)?,
-            "get" => stage.measure(&row, reading(stage, &objects, pace, false)).await?,
-            "update" => stage.measure(&row, updating(stage, &objects, pace)).await?,
-            "create" => stage.measure(&row, creating(stage, &objects, pace)).await?,
-            _ => stage.measure(&row, deleting(stage, &objects, pace)).await?,
-        };
+        measure(stage, &format!("size-{phase}/{}", name(keys)), phase, &objects).await?;
     }
+    Ok(())
+}
+
+/// Measures one of the [`PHASES`] on a store that has these pods and no others, if its row is wanted.
+pub(super) async fn measure(
+    stage: &mut Stage<'_>,
+    row: &str,
+    phase: &str,
+    objects: &Rc<Objects>,
+) -> Result<(), Error> {
+    if !stage.wants(row) {
+        return Ok(());
+    }
+    let (link, keys, pace) = (stage.link.clone(), objects.len(), Pace::full(MANY, stage.scale.phase));
+    match phase {
+        "list" => stage.measure(row, listing(&link, pace.time, false, keys)).await?,
+        "stream" => stage.measure(row, listing(&link, pace.time, true, keys)).await?,
+        "count" => stage.measure(row, counting(&link, pace.time, keys)).await?,
+        "probe" => stage.measure(row, probing(&link, pace.time)).await?,
+        "watch" => watched(stage, row, WATCHERS, (objects, Written::Updates)).await.map(|()| None)?,
+        "get" => stage.measure(row, reading(stage, objects, pace, false)).await?,
+        "update" => stage.measure(row, updating(stage, objects, pace)).await?,
+        "create" => stage.measure(row, creating(stage, objects, pace)).await?,
+        _ => stage.measure(row, deleting(stage, objects, pace)).await?,
+    };
     Ok(())
 }

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, RangeRequest, RangeResponse,
-};
+use proto::etcdserverpb::{DefragmentRequest, DefragmentResponse, RangeRequest, RangeResponse};
 
 use super::Stage;
+use super::history::compact;
 use super::objects::{Objects, create_each};
 use crate::connection::Error;
 use crate::drive::Driven;
@@ -55,8 +54,7 @@ async fn give_back(stage: &mut Stage<'_>) -> Result<(), Error> {
     let one = RangeRequest { key: PODS.key(0), limit: 1, ..RangeRequest::default() };
     let answer: RangeResponse = link.connection(0)?.call(&link.range, &one).await?;
     let revision = answer.header.ok_or("an answer has no header")?.revision;
-    let compact = CompactionRequest { revision, physical: true };
-    let _: CompactionResponse = link.connection(0)?.call(&link.compact, &compact).await?;
+    compact(link, revision, true).await?;
     let defragment = DefragmentRequest {};
     let _: DefragmentResponse = link.connection(0)?.call(&link.defragment, &defragment).await?;
     Ok(())

@@ -49,10 +49,13 @@ impl Child {
     /// An error with the end of its log, if it has ended.
     pub(super) fn lives(&mut self) -> Result<(), Error> {
         let Some(status) = self.process.try_wait()? else { return Ok(()) };
+        Err(format!("{} ended with {status}:\n{}", self.program.display(), self.end_of_log()).into())
+    }
+
+    pub(super) fn end_of_log(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        let last = lines.get(lines.len().saturating_sub(LOG_LINES_MAX)..).unwrap_or_default().join("\n");
-        Err(format!("{} ended with {status}:\n{last}", self.program.display()).into())
+        lines.get(lines.len().saturating_sub(LOG_LINES_MAX)..).unwrap_or_default().join("\n")
     }
 
     /// Ends it: with SIGKILL, or with SIGTERM and, when that takes too long, SIGKILL. Returns when it has ended.

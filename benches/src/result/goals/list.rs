@@ -197,6 +197,16 @@ pub(super) const GOALS: &[Goal] = &[
         is_for: |it| it.row.starts_with("size-") && it.system.starts_with("orlop-"),
         number: |round| round.times("orlop", cpu),
     },
+    Goal {
+        what: "CPU of an operation on an old server, × on the new one",
+        bound: AtMost(FLAT),
+        is_for: |it| {
+            (it.system == "orlop" || it.system.starts_with("tikv-"))
+                && it.row.starts_with("aged-")
+                && it.row.ends_with("/old")
+        },
+        number: |round| round.times_row(&round.measured.row.replace("/old", "/new"), cpu),
+    },
 ];
 
 fn cpu(measured: &Measurement) -> Option<f64> {
