@@ -119,6 +119,31 @@ async fn split_points_are_the_borders_of_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn values_of_megabytes_are_read() {
+    let cluster = Cluster::start();
+    let engine = cluster.connect().await;
+    let keys: Vec<Bytes> = (0..6).map(|number| key(&cluster, number)).collect();
+    for key in &keys {
+        let mut batch = Batch::new();
+        batch.put(key.clone(), vec![7; 3 << 20]);
+        engine.commit(batch).await.unwrap();
+    }
+    // An engine that has seen nothing yet expects smaller records.
+    let engine = cluster.connect().await;
+    let values = engine.snapshot().await.unwrap().get_many(&keys).await.unwrap();
+    assert!(values.iter().all(|value| value.as_ref().is_some_and(|value| value.len() == 3 << 20)));
+    let engine = cluster.connect().await;
+    let scan = Scan {
+        span: span(&cluster),
+        direction: Direction::Forward,
+        records_max: 1_000,
+        bytes_max: 1 << 30,
+        values: true,
+    };
+    assert_eq!(scanned(&engine, scan).await, keys);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn values_that_do_not_fit_into_one_message_come_in_several() {
     const VALUE_BYTES: usize = 300 << 10;
     let cluster = Cluster::start();
