@@ -71,8 +71,9 @@ impl Values {
     /// Takes note of a change that has become durable, and whose object is at `object_key`.
     pub(crate) fn changed(&self, object_key: &[u8], event: &Event) {
         match &self.cache {
-            Some(cache) if !event.is_delete() => cache.insert(object_key, event.key_value.clone()),
-            _ => self.deleted(object_key),
+            Some(cache) if event.is_delete() => cache.delete(object_key),
+            Some(cache) => cache.insert(object_key, event.key_value.clone()),
+            None => {}
         }
     }
 
