@@ -45,9 +45,7 @@ async fn phases(stage: &mut Stage<'_>, objects: &Rc<Objects>, age: &str) -> Resu
     for phase in PHASES {
         let row = row(phase, age);
         measure(stage, &row, phase, objects).await?;
-        if let Some(bytes) = stage.running.disk_bytes() {
-            stage.extra(&row, "disk MiB", bytes as f64 / f64::from(1 << 20));
-        }
+        stage.extra_disk(&row);
     }
     Ok(())
 }

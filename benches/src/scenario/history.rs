@@ -124,9 +124,7 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
     if let Some(driven) = stage.measure(row, driven).await? {
         worst(stage, row, &driven, usize::try_from(quiet.as_secs())?);
     }
-    if let Some(bytes) = stage.running.disk_bytes() {
-        stage.extra(row, "disk MiB", bytes as f64 / f64::from(1 << 20));
-    }
+    stage.extra_disk(row);
     Ok(())
 }
 

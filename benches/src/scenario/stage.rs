@@ -188,6 +188,13 @@ impl<'s> Stage<'s> {
         }
     }
 
+    /// Adds to that row what the store takes on the disk now, where that is known.
+    pub(crate) fn extra_disk(&mut self, row: &str) {
+        if let Some(bytes) = self.running.disk_bytes() {
+            self.extra(row, "disk MiB", bytes as f64 / MIB);
+        }
+    }
+
     /// Notes why a row is not there.
     pub(crate) fn note(&mut self, row: &str, reason: &str) {
         if self.wants(row) {
