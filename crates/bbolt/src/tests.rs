@@ -81,6 +81,20 @@ fn a_tree_of_several_levels_reads_back() {
 }
 
 #[test]
+fn no_branch_has_an_only_child_however_many_leaves_there_are() {
+    // With keys this long a branch page has room for four, so that every remainder comes up, on three levels.
+    for leaves in 2..70_u32 {
+        let key = |number: u32| [[9; 900].as_slice(), &number.to_be_bytes()].concat();
+        let entries: Bucket = (0..leaves).map(|number| (key(number), vec![7; 3000])).collect();
+        let file = written(&Buckets::from([(b"b".to_vec(), entries.clone())]), 4096);
+        let branches: Vec<_> = file.chunks(PAGE_BYTES).filter(|page| page[8..10] == [1, 0]).collect();
+        let fewest = branches.iter().map(|page| u16::from_le_bytes([page[10], page[11]])).min();
+        assert!(fewest >= Some(2), "{fewest:?} with {leaves} leaves");
+        assert!(read(&file, b"b").unwrap() == Some(entries), "{leaves} leaves");
+    }
+}
+
+#[test]
 fn a_value_longer_than_a_page_overflows_into_the_next_ones() {
     let mut entries = numbered(5, 10);
     entries.insert(vec![0, 0, 0, 2, 1], vec![3; 3 * PAGE_BYTES]);

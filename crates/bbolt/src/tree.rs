@@ -7,10 +7,9 @@ use crate::format::{
     ELEMENT_BYTES, HEADER_BYTES, Header, IS_BUCKET, KEY_LEN_MAX, Kind, PAGE_BYTES, VALUE_LEN_MAX,
 };
 
-/// A branch page leads to at least so many pages, however long their keys are: else a tree would not get narrower.
+/// A branch page leads to at least so many pages, however long their keys are: else a tree would not get narrower. And bbolt panics
+/// when it rebalances an only child ("parent must have at least 2 children", `node.go`).
 const CHILDREN_MIN: usize = 2;
-/// The elements of a page are counted in 16 bits.
-const ELEMENTS_MAX: usize = u16::MAX as usize;
 
 /// An entry that a file cannot take.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -136,10 +135,11 @@ fn level_above(children: Vec<Child>, next_page: &mut u64, pages: &mut impl Pages
         pages.page(|to| put_branch(to, (page, bytes), &branch));
         branch.into_iter().next().map(|first| Child { page, ..first })
     };
-    for child in children {
+    let count = children.len();
+    for (place, child) in children.into_iter().enumerate() {
         let more = ELEMENT_BYTES + child.first_key.len();
-        let is_full = bytes + more > PAGE_BYTES && branch.len() >= CHILDREN_MIN;
-        if is_full || branch.len() == ELEMENTS_MAX {
+        // Too few for a page of their own overflow the one before.
+        if bytes + more > PAGE_BYTES && branch.len() >= CHILDREN_MIN && count - place >= CHILDREN_MIN {
             above.extend(finish(std::mem::take(&mut branch), bytes));
             bytes = HEADER_BYTES;
         }

@@ -74,6 +74,25 @@ func TestAnOrlopMovesOut(t *testing.T) {
 	}
 }
 
+// A branch page of etcd's keys has room for 123 children. Were the 124th alone on one, bbolt would panic when it deletes from it, and
+// again at each start, with which etcd takes the compaction up.
+func TestAnEtcdCompactsWhatItWasRestoredWith(t *testing.T) {
+	t.Parallel()
+	orlop := connect(t, harness.StartOrlop(t))
+	for number := range 123 {
+		orlop.put(fmt.Sprint("a page of its own ", number), strings.Repeat("x", 4100), 0)
+	}
+	orlop.put("a", "1", 0)
+	orlop.put("b", "1", 0)
+	etcd := startRestored(t, save(t, orlop.store))
+	revision := etcd.put("a", "2", 0)
+	was := etcd.state()
+	if _, err := etcd.kv.Compact(etcd.ctx, &pb.CompactionRequest{Revision: revision, Physical: true}); err != nil {
+		t.Fatalf("compacting: %v", err)
+	}
+	mustEqual(t, "after the compaction", etcd.state(), was)
+}
+
 func TestAnOrlopMovesIntoAnother(t *testing.T) {
 	t.Parallel()
 	first := connect(t, harness.StartOrlop(t))
