@@ -21,7 +21,12 @@ const BYTES_PER_LOOK: usize = 4 << 20;
 impl Checking<'_> {
     pub(crate) async fn locate(&mut self, log: &UserLogs) -> Result<(), ReadError> {
         self.objects_of_log(log).await?;
-        self.log_of_objects(log).await
+        self.log_of_objects(log).await?;
+        if self.report.problems == 0 {
+            let text = "log and objects tell of different changes, and it was not found where";
+            self.found(Finding::new(Problem::Contradiction, text));
+        }
+        Ok(())
     }
 
     /// Whether each change in the log from the compacted revision on has its object, and that which it replaced.
@@ -122,6 +127,13 @@ impl Checking<'_> {
             Found::Change(change) if change.previous.is_none() && !previous.is_none() => {
                 let text = format!(
                     "the log says that the key was created, and there is an object of revision {previous} before it"
+                );
+                self.found(tell(Problem::Contradiction, text));
+            }
+            Found::Change(change) if change.previous < previous => {
+                let text = format!(
+                    "the log says that revision {} was replaced, and there is an object of revision {previous} after that",
+                    change.previous
                 );
                 self.found(tell(Problem::Contradiction, text));
             }

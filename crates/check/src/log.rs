@@ -89,6 +89,16 @@ pub(crate) struct Last {
     pub(crate) revision: Revision,
     /// Whether that slot could be read: else only the slot is its own, and the rest of one before it.
     is_whole: bool,
+    doubt: Option<Doubt>,
+}
+
+/// Of a takeover among trimmed slots, which may be a stray: one that slept over it has left it where a slot was given up. Only the next
+/// slot tells, as behind a stray the log goes on in the epoch before (invariant 12).
+#[derive(Clone, Copy, Debug)]
+struct Doubt {
+    before: (Epoch, Incarnation),
+    /// The first slot that is missing before it unless it is one, and its own.
+    gap: Option<(Slot, Slot)>,
 }
 
 impl Checking<'_> {
@@ -120,13 +130,14 @@ impl Checking<'_> {
         let mut last: Option<Last> = None;
         let mut pages = Pages::of(space.log_span(partition, Slot(0)), Phase::Log);
         while let Some((key, value)) = pages.next(self).await? {
-            let (slot, record) = match self.user_slot(partition, positions, last, (&key, value)) {
+            let (read, record) = match self.user_slot(partition, positions, last, (&key, value)) {
                 Ok(read) => read,
                 Err(unreadable) => {
                     last = unreadable;
                     continue;
                 }
             };
+            let slot = read.slot;
             if slot <= reclaimed.changes_through {
                 log.reclaimed = record.revision;
             } else if last.is_none_or(|last| last.slot <= reclaimed.changes_through) {
@@ -139,7 +150,7 @@ impl Checking<'_> {
                     sum.add(&change.key, change.revision, &change.kind, change.previous, from);
                 }
             }
-            last = Some(Last::of(slot, &record));
+            last = Some(read);
         }
         let newest = last.map_or(Revision::NONE, |last| last.revision);
         self.report.revision = self.report.revision.max(newest);
@@ -166,16 +177,16 @@ impl Checking<'_> {
         positions: &Positions,
         last: Option<Last>,
         (key, value): (&Bytes, Option<Bytes>),
-    ) -> Result<(Slot, LogRecord), Option<Last>> {
+    ) -> Result<(Last, LogRecord), Option<Last>> {
         let Some((slot, record)) = self.slot(key, value) else {
             // Nothing follows from what cannot be read, and the next slot is not missing for it.
             return Err(after_damage(self.space, key, last));
         };
         let reclaimed = positions.reclaimed.get(&partition).copied().unwrap_or_default();
         let gap_is_explained = positions.compacted.is_some_and(|compacted| before(&record) < compacted);
-        self.follows(partition, (slot, &record), last, (reclaimed, gap_is_explained));
+        let read = self.follows(partition, (slot, &record), last, (reclaimed, gap_is_explained));
         self.user_body((&positions.map, partition), key, &record, last);
-        Ok((slot, record))
+        Ok((read, record))
     }
 
     /// Reads a slot, if it can be.
@@ -192,31 +203,34 @@ impl Checking<'_> {
         }
     }
 
-    /// Whether a slot can follow the one before it.
+    /// Whether a slot can follow the one before it. Answers what the next one is to be held against.
     pub(crate) fn follows(
         &mut self,
         partition: PartitionId,
         (slot, record): (Slot, &LogRecord),
         last: Option<Last>,
         (reclaimed, gap_is_explained): (Reclaimed, bool),
-    ) {
+    ) -> Last {
+        let last = last.map(|last| self.without_doubt(partition, last, record));
         let key = self.space.log_key(partition, slot);
         let order = |text: String| Finding::new(Problem::Order, text).at(record.revision).record(&key);
         let expected = last.map_or(Slot(1), |last| last.slot.next());
         // The founding slot, takeovers and what is right before them stay for ever, whatever is compacted.
         let stays = last.is_none_or(|last| last.is_whole && last.epoch < record.epoch);
         let trimmed = slot.0 <= reclaimed.trimmed_through.0.saturating_add(1) || gap_is_explained;
-        if slot > expected && (stays || !trimmed) {
-            let text =
-                format!("slots {} to {} of partition {} are missing", expected.0, slot.0 - 1, partition.0);
-            let missing = self.space.log_key(partition, expected);
-            self.found(Finding::new(Problem::Missing, text).record(&missing));
+        let gap = (slot > expected && (stays || !trimmed)).then_some((expected, slot));
+        let may_be_stray = record.body == Body::Takeover && slot <= reclaimed.trimmed_through;
+        let doubt = last.filter(|_| may_be_stray).map(|last| Doubt { before: (last.epoch, last.owner), gap });
+        let (epoch, owner, revision) = (record.epoch, record.owner, record.revision);
+        let read = Last { slot, epoch, owner, revision, is_whole: true, doubt };
+        if let Some(gap) = gap.filter(|_| doubt.is_none()) {
+            self.missing_slots(partition, gap);
         } else if stays && record.epoch > Epoch(0) && record.body != Body::Takeover {
             let text =
                 format!("slot {} of partition {} begins an epoch and is no takeover", slot.0, partition.0);
             self.found(order(text));
         }
-        let Some(last) = last else { return };
+        let Some(last) = last else { return read };
         if record.epoch < last.epoch {
             let text = format!(
                 "slot {} of partition {} has epoch {} after {}",
@@ -237,6 +251,24 @@ impl Checking<'_> {
             );
             self.found(order(text));
         }
+        read
+    }
+
+    /// The slot that was read last, now that the `next` one is known: a stray counts as one of the epoch before it.
+    fn without_doubt(&mut self, partition: PartitionId, last: Last, next: &LogRecord) -> Last {
+        match last.doubt {
+            Some(Doubt { before: (epoch, owner), .. }) if next.epoch < last.epoch => {
+                return Last { epoch, owner, ..last };
+            }
+            Some(Doubt { gap: Some(gap), .. }) => self.missing_slots(partition, gap),
+            Some(_) | None => {}
+        }
+        last
+    }
+
+    fn missing_slots(&mut self, partition: PartitionId, (first, behind): (Slot, Slot)) {
+        let text = format!("slots {} to {} of partition {} are missing", first.0, behind.0 - 1, partition.0);
+        self.found(Finding::new(Problem::Missing, text).record(&self.space.log_key(partition, first)));
     }
 
     /// Whether a slot holds what one of the user keys may.
@@ -285,17 +317,12 @@ impl Checking<'_> {
     }
 }
 
-impl Last {
-    pub(crate) fn of(slot: Slot, record: &LogRecord) -> Last {
-        Last { slot, epoch: record.epoch, owner: record.owner, revision: record.revision, is_whole: true }
-    }
-}
-
 /// What is known of the last slot when it cannot be read: that it is there.
 pub(crate) fn after_damage(space: &layout::KeySpace, key: &Bytes, last: Option<Last>) -> Option<Last> {
     let Ok((_, slot)) = space.decode_log_key(key) else { return last };
     let owner = Incarnation(0);
-    let unknown = Last { slot, epoch: Epoch(0), owner, revision: Revision::NONE, is_whole: false };
+    let unknown =
+        Last { slot, epoch: Epoch(0), owner, revision: Revision::NONE, is_whole: false, doubt: None };
     Some(last.map_or(unknown, |last| Last { slot, is_whole: false, ..last }))
 }
 

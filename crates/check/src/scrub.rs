@@ -119,7 +119,7 @@ impl Checking<'_> {
         let mut pages = Pages::of(self.space.log_span(partition, from), Phase::Log);
         while let Some((key, value)) = pages.next(self).await? {
             last = match self.user_slot(partition, &positions, last, (&key, value)) {
-                Ok((slot, record)) => Some(Last::of(slot, &record)),
+                Ok((read, _)) => Some(read),
                 Err(unreadable) => unreadable,
             };
             if last.is_some_and(|last| last.slot >= through) {

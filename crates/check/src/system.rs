@@ -86,8 +86,7 @@ impl Checking<'_> {
                 continue;
             };
             let system = PartitionId::SYSTEM;
-            self.follows(system, (slot, &record), last, (positions.reclaimed_of_system, false));
-            last = Some(Last::of(slot, &record));
+            last = Some(self.follows(system, (slot, &record), last, (positions.reclaimed_of_system, false)));
             match record.body {
                 // What stays for ever of a part that was trimmed is not the last word: what came behind it is gone.
                 Body::System(_) if slot <= positions.reclaimed_of_system.trimmed_through => {}

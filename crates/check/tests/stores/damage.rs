@@ -7,7 +7,7 @@ use bytes::Bytes;
 use check::{CheckFailure, Problem};
 use engine::{Batch, Engine, MemoryEngine};
 use layout::KeySpace;
-use layout::log::{Epoch, PartitionId, Slot};
+use layout::log::{Body, Epoch, PartitionId, Slot};
 use layout::meta::Identity;
 use layout::system::{Alarm, LeaseRecord};
 use model::{KeyMeta, LeaseId, Revision};
@@ -93,6 +93,25 @@ async fn any_record_that_is_gone_is_missed() {
 }
 
 #[tokio::test]
+async fn the_slot_before_a_takeover_is_missed_also_among_trimmed_ones() {
+    let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
+    machine.put("a", "1", LeaseId::NONE).await;
+    let machine = machine.restart().await;
+    for _ in 0..3 {
+        machine.put("a", "2", LeaseId::NONE).await;
+    }
+    machine.compact(Revision::new(5)).await;
+    let mut records = machine.records().await;
+    machine.stop().await;
+    remove(space().log_key(USER, Slot(3)))(&mut records);
+    let problems = records.problems().await;
+    assert!(
+        matches!(&problems[..], [one] if one.ends_with("slots 3 to 3 of partition 1 are missing")),
+        "{problems:?}"
+    );
+}
+
+#[tokio::test]
 async fn an_object_that_is_gone_is_named_with_its_key_and_revision() {
     let gone = space().object_key(b"a", Revision::new(3));
     let expected = "missing a @3: the object of a key that the index names is missing: reads of it fail";
@@ -112,6 +131,48 @@ async fn an_object_that_is_gone_is_named_with_its_key_and_revision() {
             "missing c @7: the object of a change in the log is missing",
         ]
     );
+}
+
+/// The problems where a key was put with these values, or deleted, from revision 2 on, and the log says of the last of these changes that
+/// it has replaced `previous`.
+async fn with_a_last_change_that_replaces(previous: i64, values: [Option<&str>; 3]) -> Vec<String> {
+    let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
+    for value in values {
+        match value {
+            Some(value) => machine.put("a", value, LeaseId::NONE).await,
+            None => machine.delete("a").await,
+        }
+    }
+    let mut records = machine.records().await;
+    machine.stop().await;
+    let log = space().log_span(USER, Slot(0));
+    let (key, value) = records.0.range_mut(log.start..log.end).next_back().unwrap();
+    let mut record = space().decode_log(key, value).unwrap();
+    if let Body::Changes(changes) = &mut record.body {
+        changes[0].previous = Revision::new(previous);
+    }
+    *value = space().encode_log(key, &record);
+    records.problems().await
+}
+
+/// Reclaiming goes by the log: it would leave the version between, and the key would seem to live again.
+#[tokio::test]
+async fn a_change_that_replaces_another_version_than_the_one_before_it_is_told() {
+    let deleted = [Some("1"), Some("2"), None];
+    assert_eq!(with_a_last_change_that_replaces(3, deleted).await, Vec::<String>::new());
+    let skipped =
+        "the log says that revision 2 was replaced, and there is an object of revision 3 after that";
+    assert_eq!(
+        with_a_last_change_that_replaces(2, deleted).await,
+        [format!("contradiction a @4: {skipped}")]
+    );
+}
+
+#[tokio::test]
+async fn a_difference_that_cannot_be_placed_is_told_all_the_same() {
+    // The object that it names is there, but is of the key's life before.
+    let problems = with_a_last_change_that_replaces(2, [Some("1"), None, Some("2")]).await;
+    assert!(matches!(&problems[..], [one] if one.contains("it was not found where")), "{problems:?}");
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base::SeededRandom;
 use engine::MemoryEngine;
+use layout::log::{Body, Epoch, Incarnation, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
 use model::{Change, ChangeKind, KeyMeta, LeaseId, Revision};
 use partition::Import;
@@ -26,6 +27,31 @@ async fn any_store_that_processes_write_restart_and_compact_is_sound() {
         assert_eq!(life.machine.records().await.problems().await, NONE, "seed {seed}");
         life.machine.stop().await;
     }
+}
+
+/// Who slept between its look at a log and its takeover leaves that where a slot was given up. It does no harm, and stays.
+#[tokio::test]
+async fn a_takeover_that_has_strayed_among_trimmed_slots_is_no_damage() {
+    let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
+    for _ in 0..6 {
+        machine.put("k", "value", LeaseId::NONE).await;
+    }
+    machine.compact(Revision::new(7)).await;
+    let key_of = |slot| space().log_key(PartitionId::FIRST, Slot(slot));
+    let sound = machine.records().await;
+    let trimmed: Vec<_> = (1..8).filter(|slot| !sound.0.contains_key(&key_of(*slot))).collect();
+    assert!(
+        trimmed.len() > 2,
+        "the first is right behind a slot that stays, the others behind a gap: {trimmed:?}"
+    );
+    for slot in trimmed {
+        let (epoch, owner) = (Epoch::in_term(Epoch(9), 0).unwrap(), Incarnation(9));
+        let stray = LogRecord { epoch, owner, batch: 0, revision: Revision::FIRST, body: Body::Takeover };
+        let mut records = sound.clone();
+        records.0.insert(key_of(slot), space().encode_log(&key_of(slot), &stray));
+        assert_eq!(records.problems().await, NONE, "in slot {slot}");
+    }
+    machine.stop().await;
 }
 
 #[tokio::test]
