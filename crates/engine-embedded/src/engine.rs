@@ -1,3 +1,4 @@
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -70,16 +71,12 @@ impl EmbeddedEngine {
         // Hints wait until there is a reserve.
         shared.signals.set_full(!shared.takes_new_data());
         shared.signals.check();
-        let thread =
-            |name: &str, work: Box<dyn FnOnce() + Send>| {
-                std::thread::Builder::new().name(name.to_owned()).spawn(work).map_err(|source| {
-                    OpenError::Io { operation: "start a thread for", path: shared.config.dir.clone(), source }
-                })
-            };
         let upkeep = Upkeep::new(shared.clone());
-        let upkeep = thread("engine-upkeep", Box::new(move || upkeep.run()))?;
+        let upkeep = spawn(&shared, "engine-upkeep", move || upkeep.run(), |_| ())?;
         let writer = Writer::new(shared.clone(), log);
-        let writer = match thread("engine-writer", Box::new(move || writer.run())) {
+        // Nobody else answers what waits for the writer.
+        let give_up = |shared: &Shared| drop(shared.queue.drain());
+        let writer = match spawn(&shared, "engine-writer", move || writer.run(), give_up) {
             Ok(writer) => writer,
             Err(error) => {
                 shared.signals.stop();
@@ -106,6 +103,29 @@ impl EmbeddedEngine {
         self.shared.queue.close(reason);
         running
     }
+}
+
+/// Starts one of the engine's threads. Should it panic, the engine is closed and `after_panic` runs: else the process would live on, and
+/// commits would wait for ever, or no space would be given back.
+fn spawn(
+    shared: &Arc<Shared>,
+    name: &'static str,
+    work: impl FnOnce() + Send + 'static,
+    after_panic: fn(&Shared),
+) -> Result<JoinHandle<()>, OpenError> {
+    let its_own = shared.clone();
+    let guarded = move || {
+        // What it has left half done is not looked at: a closed engine answers nothing.
+        if catch_unwind(AssertUnwindSafe(work)).is_err() {
+            its_own.poison(&format!("the thread {name} has panicked"));
+            after_panic(&its_own);
+        }
+    };
+    std::thread::Builder::new().name(name.to_owned()).spawn(guarded).map_err(|source| OpenError::Io {
+        operation: "start a thread for",
+        path: shared.config.dir.clone(),
+        source,
+    })
 }
 
 impl Running {
@@ -201,8 +221,43 @@ impl Engine for EmbeddedEngine {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::Pin;
+    use std::time::Duration;
+
     use super::*;
     use crate::fs::sim::SimFs;
+
+    /// A clock that is a bug for the thread of this name.
+    struct PanicsIn(&'static str);
+
+    impl base::Clock for PanicsIn {
+        fn now(&self) -> Duration {
+            assert_ne!(std::thread::current().name(), Some(self.0), "a bug");
+            Duration::ZERO
+        }
+
+        fn sleep_until(&self, _: Duration) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_thread_that_panics_closes_the_engine_and_leaves_nobody_waiting() {
+        for thread in ["engine-writer", "engine-upkeep"] {
+            let config = Config { clock: Arc::new(PanicsIn(thread)), ..Config::new("data") };
+            let engine = EmbeddedEngine::open_on(config, Arc::new(SimFs::default())).unwrap();
+            let reason = loop {
+                let mut batch = Batch::new();
+                batch.put("k", "v");
+                if let Err(CommitError::Closed(reason)) = engine.commit(batch).await {
+                    break reason;
+                }
+            };
+            assert_eq!(reason, format!("the thread {thread} has panicked"));
+            assert!(matches!(engine.snapshot().await, Err(ReadError::Closed(_))));
+            engine.close().await;
+        }
+    }
 
     #[test]
     fn hints_wait_after_a_start_without_a_reserve() {
