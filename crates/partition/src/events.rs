@@ -1,5 +1,6 @@
 //! The past of the keys, for watchers: the newest batches from memory, everything before them from the logs.
 
+mod log_ends;
 mod read_ahead;
 mod step_ends;
 
@@ -21,6 +22,7 @@ use crate::error::ReadFailure;
 use crate::history::event_to_keep;
 use crate::state::Shared;
 use crate::values::Found;
+pub(crate) use log_ends::LogEnds;
 use read_ahead::ChangesPage;
 pub(crate) use read_ahead::ReadAhead;
 pub(crate) use step_ends::StepEnds;
@@ -320,8 +322,7 @@ impl Shared {
         partition: PartitionId,
         from: Revision,
     ) -> Result<Slot, ReadFailure> {
-        let (last, newest) =
-            newest_slot(snapshot, &self.space, partition).await?.ok_or_else(|| empty_log(partition))?;
+        let (last, newest) = self.log_ends.newest(snapshot, &self.space, partition).await?;
         if newest.revision < from {
             return Ok(last.next());
         }

@@ -18,7 +18,7 @@ use tracing::Span;
 use crate::attachments::Attachments;
 use crate::begun::Begun;
 use crate::error::ReadFailure;
-use crate::events::{StepEnds, newest_slot};
+use crate::events::{LogEnds, StepEnds, newest_slot};
 use crate::history::History;
 use crate::index::Index;
 use crate::open::BatchLimits;
@@ -62,6 +62,7 @@ pub(crate) struct Shared {
     pub(crate) previous: PreviousVersions,
     pub(crate) rests: Rests,
     pub(crate) step_ends: StepEnds,
+    pub(crate) log_ends: LogEnds,
     /// A permit for each partition that is being reclaimed.
     pub(crate) reclaiming: Arc<Semaphore>,
     /// The damage that reclaiming has met last, unless it has got on since.
@@ -192,6 +193,7 @@ impl Shared {
             previous: PreviousVersions::default(),
             rests: Rests::default(),
             step_ends: StepEnds::default(),
+            log_ends: LogEnds::default(),
             reclaiming: Arc::new(Semaphore::new(RECLAIMING_AT_ONCE_MAX)),
             reclaim_damage: watch::Sender::new(None),
             state: RwLock::new(state),

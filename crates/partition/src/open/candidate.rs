@@ -236,6 +236,7 @@ impl Candidate {
         let inherited = inherited?;
         let newest = users.iter().map(|(partition, taken)| (taken.record.revision, partition.0)).max();
         let (newest, partition) = newest.ok_or(OpenFailure::Contended(PartitionId::SYSTEM.0))?;
+        users.iter().for_each(|(partition, taken)| self.shared.log_ends.note(*partition, taken.slot));
         // No further: what a later leader has begun above may still be on its way in one partition and be there in another, and
         // this process would never look for it again.
         let revision = opening.patiently(|| self.replica.catch_up(Through::Published(newest))).await?;

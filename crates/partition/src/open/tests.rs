@@ -46,10 +46,14 @@ struct Troubled {
     is_away: AtomicBool,
     /// Values never come.
     has_slow_values: AtomicBool,
+    scanned_back_to: ScannedBackTo,
 }
 
+/// Where the spans of backward scans began: TiKV passes over all of such a span.
+type ScannedBackTo = Arc<parking_lot::Mutex<Vec<Bytes>>>;
+
 /// With whether there is a lock, and whether values never come.
-struct BehindLock(Box<dyn Snapshot>, watch::Receiver<bool>, bool);
+struct BehindLock(Box<dyn Snapshot>, watch::Receiver<bool>, bool, ScannedBackTo);
 
 #[async_trait]
 impl Snapshot for BehindLock {
@@ -63,6 +67,9 @@ impl Snapshot for BehindLock {
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
         self.1.clone().wait_for(|is_locked| !is_locked).await.unwrap();
+        if scan.direction == engine::Direction::Backward {
+            self.3.lock().push(scan.span.start.clone());
+        }
         self.0.scan(scan).await
     }
 }
@@ -98,7 +105,8 @@ impl Engine for Troubled {
             return Err(ReadError::Unavailable("away".to_owned()));
         }
         let has_slow_values = self.has_slow_values.load(Ordering::Relaxed);
-        Ok(Box::new(BehindLock(self.inner.snapshot().await?, self.is_locked.subscribe(), has_slow_values)))
+        let (snapshot, is_locked) = (self.inner.snapshot().await?, self.is_locked.subscribe());
+        Ok(Box::new(BehindLock(snapshot, is_locked, has_slow_values, self.scanned_back_to.clone())))
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
@@ -231,6 +239,18 @@ async fn who_was_catching_up_goes_on_with_that_before_it_keeps_others_from_leadi
             () = takeover.reached() => assert_eq!(store.keys.published(), revision),
         }
     }
+}
+
+#[tokio::test]
+async fn who_has_taken_a_log_over_catches_up_without_a_scan_over_all_of_it() {
+    let (engine, _, [dead, store], candidate) = behind_a_dead_leader().await;
+    engine.within(3 * LEASE.length, candidate.lead()).await.unwrap().unwrap();
+    assert_eq!(store.keys.published(), dead.keys.published());
+    let (space, scans) = (KeySpace::default(), engine.scanned_back_to.lock().clone());
+    let slots = scans.iter().filter_map(|start| space.decode_log_key(start).ok());
+    let slots: Vec<_> = slots.filter(|(log, _)| *log == PartitionId::FIRST).map(|(_, slot)| slot).collect();
+    // The last but one makes sure that the takeover is the newest slot, and the last one is of the catching up.
+    assert!(matches!(slots[..], [.., takeover, last] if last == takeover && last > Slot(0)), "{slots:?}");
 }
 
 #[tokio::test]
