@@ -51,6 +51,8 @@ pub(crate) struct Reclaimer {
     reclaimed: Reclaimed,
     /// A slot behind that, of which only the record itself is left to be dealt with.
     freed: Option<Slot>,
+    /// All is done that readers allowed when they kept the horizon here.
+    held_at: Option<Revision>,
     lineage: Lineage,
     done: Arc<Done>,
 }
@@ -81,7 +83,7 @@ impl Reclaimer {
         lineage: Lineage,
         done: Arc<Done>,
     ) -> Reclaimer {
-        Reclaimer { shared, partition, clock, reclaimed, freed: None, lineage, done }
+        Reclaimer { shared, partition, clock, reclaimed, freed: None, held_at: None, lineage, done }
     }
 
     /// Reclaims whenever the compacted revision has moved, until `compactions` closes.
@@ -153,6 +155,9 @@ impl Reclaimer {
         let _turn = self.shared.reclaiming.clone().acquire_owned().await;
         // The compacted revision was moved before the pins are looked at: see `Pins`.
         let horizon = self.shared.pins.lowest().map_or(compacted, |pinned| pinned.next().min(compacted));
+        if horizon < compacted && self.held_at == Some(horizon) {
+            return Ok(Stepped::HeldUp);
+        }
         let (slots, has_more) = self.slots().await?;
         let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
         let plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed);
@@ -169,7 +174,10 @@ impl Reclaimer {
         self.freed = plan.freed.or(self.freed);
         Ok(match has_more && plan.freed.is_some() {
             true => Stepped::More,
-            false if horizon < compacted => Stepped::HeldUp,
+            false if horizon < compacted => {
+                self.held_at = Some(horizon);
+                Stepped::HeldUp
+            }
             false => Stepped::Done,
         })
     }

@@ -173,6 +173,19 @@ async fn the_log_is_read_once_and_no_batch_is_large_however_much_a_slot_has_free
 }
 
 #[tokio::test]
+async fn the_log_is_not_read_again_and_again_while_a_reader_holds_the_rest_up() {
+    let engine = Arc::new(Noting::default());
+    let machine = Machine::on_engine(engine.clone(), forgetful()).await;
+    machine.put("k", "1").await;
+    let _view = machine.store.keys.view(ReadRevision::Latest).await.unwrap();
+    machine.put("k", "2").await;
+    machine.compact(machine.put("k", "3").await.get()).await;
+    engine.batches_and_snapshots();
+    settle().await;
+    assert_eq!(engine.batches_and_snapshots(), (Vec::new(), 0));
+}
+
+#[tokio::test]
 async fn a_crash_within_a_slot_that_has_freed_much_raises_no_key_from_the_dead() {
     let machine = Machine::start(forgetful()).await;
     for _ in 0..2 {
