@@ -8,8 +8,8 @@ use bytes::Bytes;
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
 use model::{
-    Compare, CompareTarget, DeleteOp, Event, EventBatch, Key, KeyRange, Op, PutValue, RangeEnd, RangeOp,
-    ReadRevision, Revision, Txn,
+    ChangeKind, Compare, CompareTarget, DeleteOp, Event, EventBatch, Key, KeyRange, Op, PutValue, RangeEnd,
+    RangeOp, ReadRevision, Revision, Txn,
 };
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -151,13 +151,14 @@ impl UserKeys {
         self.shared.load_of(place)
     }
 
-    /// The keys of those of the newest `count` changes that are in the partition at this place, each as often as it was
-    /// changed, as far as recent history tells.
-    pub fn newest_changes(&self, place: usize, count: usize) -> Vec<Bytes> {
+    /// The keys that were put in the partition at this place, of the newest `count` changes, as far as recent history tells: each as often
+    /// as it was, the newest first. What is deleted tells nothing of where writes will be.
+    pub fn newest_puts(&self, place: usize, count: usize) -> Vec<Bytes> {
         let range = self.shared.look_up(|map| map.range(place));
         let state = self.shared.state.read();
-        let newest = state.history.newest().flat_map(|batch| batch.events.iter()).take(count);
-        newest.map(|event| event.change.key.bytes()).filter(|key| range.contains(key)).cloned().collect()
+        let newest = state.history.newest().flat_map(|batch| batch.events.iter().rev()).take(count);
+        let puts = newest.filter(|event| event.change.kind != ChangeKind::Delete);
+        puts.map(|event| event.change.key.bytes()).filter(|key| range.contains(key)).cloned().collect()
     }
 
     /// At most `count_max` keys of the partition at this place, in order, with equally many between any two.

@@ -150,6 +150,19 @@ async fn what_waited_for_the_partition_is_carried_out_where_it_belongs_now() {
     assert_eq!(told(&machine.restart().await, 1, &KeyRange::all()).await.len(), 6);
 }
 
+/// A queue whose end is deleted is written on both sides of its middle, and a batch read backward and forward is not in order: either
+/// would be split again and again.
+#[tokio::test]
+async fn keys_that_only_ascend_are_seen_to_do_so_in_batches_and_between_deletions() {
+    let machine = Machine::start(retentive()).await;
+    for (keys, gone) in [(["a", "b"], "a"), (["c", "d"], "b")] {
+        let success = keys.map(|key| put_op(key, "", LeaseId::NONE)).to_vec();
+        machine.txn(Txn { success, ..Txn::default() }).await.unwrap();
+        machine.delete(gone).await;
+    }
+    assert_eq!(machine.store.keys.newest_puts(0, 100), ["d", "c", "b", "a"]);
+}
+
 #[tokio::test]
 async fn a_split_that_the_engine_refuses_has_not_happened_and_can_be_asked_for_again() {
     let machine = Machine::start(retentive()).await;

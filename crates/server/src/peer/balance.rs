@@ -203,7 +203,7 @@ impl Balance {
         let written = if writes_per_sec > 0 { rates.above(writes_per_sec) } else { Vec::new() };
         // One whose writes go to a single key has none, nor one whose keys only ascend.
         let with_border = written.into_iter().find_map(|(place, rate)| {
-            Some((place, rate, border::lasting_border(&keys.newest_changes(place, CHANGES_LOOKED_AT))?))
+            Some((place, rate, border::lasting_border(&keys.newest_puts(place, CHANGES_LOOKED_AT))?))
         });
         if let Some((place, rate, border)) = with_border {
             info!(place, writes_per_sec = rate, %border, "a partition is split, because much is written to it");

@@ -30,6 +30,18 @@ pub(super) struct Partition {
     pub(super) is_kept: bool,
 }
 
+impl Partition {
+    /// What is written to it in a second.
+    fn rate(&self) -> u64 {
+        self.weight - PARTITION_WEIGHT
+    }
+
+    /// Whether that is most of its weight.
+    fn is_hot(&self) -> bool {
+        self.rate() >= PARTITION_WEIGHT
+    }
+}
+
 /// The partitions of these owners, by their places: each weighs what is written to it, and is free to move.
 pub(super) fn weighed(owners: &[Owner], rates: &Rates) -> impl Iterator<Item = Partition> {
     owners.iter().enumerate().map(|(place, &owner)| Partition {
@@ -52,28 +64,46 @@ pub(super) fn next_moves(mut partitions: Vec<Partition>, members: &[Incarnation]
     std::iter::from_fn(next).take(count).collect()
 }
 
-/// To the emptiest member, from the fullest one with which that pays: one that has a single hot partition keeps it.
+/// Hot partitions are spread by what is written alone, and the others fill up. Else idle ones would leave a server one by one while its
+/// rates rise, and it would seem to have its share with all that is written.
 fn next_move(partitions: &[Partition], members: &[Incarnation]) -> Option<(usize, Owner)> {
-    let loads = loads(partitions, members);
+    paying_move(partitions, members, Partition::rate, Partition::is_hot)
+        .or_else(|| paying_move(partitions, members, |of| of.weight, |of| !of.is_hot()))
+}
+
+/// One that `may_move` to the emptiest member by this `measure`, from the fullest one with which that pays: one that has a single hot
+/// partition keeps it. The lightest one: it holds the fewest writes up, and is not one that was hot a moment ago.
+fn paying_move(
+    partitions: &[Partition],
+    members: &[Incarnation],
+    measure: fn(&Partition) -> u64,
+    may_move: fn(&Partition) -> bool,
+) -> Option<(usize, Owner)> {
+    let loads = loads(partitions, members, measure);
     let (&emptiest, &least) = loads.iter().min_by_key(|(_, load)| **load)?;
     let emptiest = emptiest.map(Incarnation);
-    let paying = partitions.iter().enumerate().filter_map(|(place, partition)| {
-        let Partition { owner, weight, may_go, is_kept } = *partition;
-        let before = *loads.get(&owner.map(|owner| owner.0))?;
-        // What the fuller one of the two has then.
-        let after = (before - weight).max(least + weight);
-        let pays = after + weight / GAIN_MIN_ONE_IN < before;
-        (pays && !is_kept && (may_go || emptiest.is_none())).then_some((Reverse(before), after, place))
-    });
+    let paying =
+        partitions.iter().enumerate().filter(|(_, of)| may_move(of)).filter_map(|(place, partition)| {
+            let (Partition { owner, may_go, is_kept, .. }, weight) = (*partition, measure(partition));
+            let before = *loads.get(&owner.map(|owner| owner.0))?;
+            // What the fuller one of the two has then.
+            let after = (before - weight).max(least + weight);
+            let pays = after + weight / GAIN_MIN_ONE_IN < before;
+            (pays && !is_kept && (may_go || emptiest.is_none())).then_some((Reverse(before), weight, place))
+        });
     paying.min().map(|(.., place)| (place, emptiest))
 }
 
-/// What the partitions of each member weigh. The leader counts as half a partition more.
-fn loads(partitions: &[Partition], members: &[Incarnation]) -> BTreeMap<Option<u128>, u64> {
+/// What the partitions of each member come to. The leader counts as half a partition more.
+fn loads(
+    partitions: &[Partition],
+    members: &[Incarnation],
+    measure: fn(&Partition) -> u64,
+) -> BTreeMap<Option<u128>, u64> {
     let others = members.iter().map(|member| (Some(member.0), 0));
     let mut loads: BTreeMap<_, _> = others.chain([(None, PARTITION_WEIGHT / 2)]).collect();
-    for Partition { owner, weight, .. } in partitions {
-        loads.entry(owner.map(|owner| owner.0)).and_modify(|load| *load += weight);
+    for partition in partitions {
+        loads.entry(partition.owner.map(|owner| owner.0)).and_modify(|load| *load += measure(partition));
     }
     loads
 }
@@ -125,16 +155,19 @@ mod tests {
 
         #[test]
         fn nobody_keeps_a_partition_of_which_the_emptiest_would_relieve_it(
-            rates in proptest::collection::vec(prop_oneof![0..100_u64, 0..20_000_u64], 1..100), others in 1..6_u128
+            rates in proptest::collection::vec(prop_oneof![0..100_u64, 0..2000_u64, 0..20_000_u64], 1..100), others in 1..6_u128
         ) {
             let mut partitions = weighing(rates.iter().map(|rate| PARTITION_WEIGHT + rate));
             for count in [others, others + 1] {
-                let (owned, _) = settle(&mut partitions, &members(count));
-                let least = owned.iter().min().unwrap();
-                for Partition { owner, weight, .. } in &partitions {
-                    let has = owned[usize::try_from(owner.map_or(count, |owner| owner.0 - 1)).unwrap()];
+                let members = members(count);
+                settle(&mut partitions, &members);
+                for partition in &partitions {
+                    let measure = if partition.is_hot() { Partition::rate } else { |of: &Partition| of.weight };
+                    let has = |who| partitions.iter().filter(|of| of.owner == who).map(measure).sum::<u64>();
+                    let least = members.iter().copied().map(Some).chain([None]).map(has).min().unwrap();
+                    let weight = measure(partition);
                     let apart = weight + weight / GAIN_MIN_ONE_IN + PARTITION_WEIGHT / 2;
-                    prop_assert!(has - least <= apart, "{} in {:?}", weight, owned);
+                    prop_assert!(has(partition.owner) - least <= apart, "{:?} in {:?}", partition, partitions);
                 }
             }
         }
@@ -143,7 +176,7 @@ mod tests {
     #[test]
     fn a_hot_partition_that_has_a_member_for_itself_does_not_keep_the_others_where_they_are() {
         let (owned, _) = settle(&mut weighing([5900, 1000, 1000, 1000, 1000, 1000]), &members(3));
-        assert_eq!(owned, [5900, 2000, 2000, 1000]);
+        assert_eq!(owned, [2000, 2000, 1000, 5900]);
     }
 
     #[test]
@@ -155,6 +188,33 @@ mod tests {
             rates.observe(std::time::Duration::from_secs(secs), [5000 * secs, 5000 * secs, 0, 0].into_iter());
         }
         assert_eq!(next_moves(weighed(&owners, &rates).collect(), &members(1)), [(0, None)]);
+    }
+
+    #[test]
+    fn two_partitions_of_one_member_that_get_hot_slowly_are_parted() {
+        let members = members(2);
+        for (count, rate_max) in [(9, 3000), (24, 3000), (24, 10_000)] {
+            let mut partitions = vec![IDLE; count];
+            settle(&mut partitions, &members);
+            let of_first = (0..count).filter(|place| partitions[*place].owner == Some(members[0]));
+            let hot: Vec<_> = of_first.take(2).collect();
+            for rate in (0..=rate_max).step_by(50) {
+                hot.iter().for_each(|place| partitions[*place].weight = PARTITION_WEIGHT + rate);
+                settle(&mut partitions, &members);
+            }
+            assert_ne!(
+                partitions[hot[0]].owner, partitions[hot[1]].owner,
+                "{count} partitions, {rate_max} a second"
+            );
+        }
+    }
+
+    #[test]
+    fn nothing_moves_because_rates_hover_around_what_is_hot() {
+        let of = |owner, rate| Partition { owner, weight: PARTITION_WEIGHT + rate, ..IDLE };
+        let other = Some(Incarnation(1));
+        let partitions = [(None, 999), (None, 999), (None, 999), (other, 999), (other, 1001), (other, 1001)];
+        assert_eq!(next_move(&partitions.map(|(owner, rate)| of(owner, rate)), &members(1)), None);
     }
 
     #[test]
