@@ -74,7 +74,7 @@ fn flag(
     let is_switch = setting.is_some_and(|setting| setting.value == SWITCH);
     let is_value = |word: &String| match is_switch {
         true => matches!(word.as_str(), "true" | "false"),
-        false => !word.starts_with("--"),
+        false => !looks_like_a_flag(word),
     };
     let value = value.map(str::to_owned).or_else(|| words.next_if(is_value));
     match (setting, value.or_else(|| is_switch.then(|| "true".to_owned()))) {
@@ -85,6 +85,12 @@ fn flag(
         (Some(setting), Some(value)) => return Some((setting, value)),
     }
     None
+}
+
+/// With one dash only the name of a setting does: a value may begin with one, too.
+fn looks_like_a_flag(word: &str) -> bool {
+    let Some(rest) = word.strip_prefix('-') else { return false };
+    rest.starts_with('-') || find(rest.split_once('=').map_or(rest, |(name, _)| name)).is_some()
 }
 
 fn utf8(arguments: Vec<OsString>, problems: &mut Problems) -> Vec<String> {

@@ -376,6 +376,7 @@ fn wrong_values_are_refused_with_what_was_expected() {
         ("sevre", "sevre: there is no such command; did you mean serve?"),
         ("lig", "lig: there is no such command; did you mean log?"),
         ("--data-dir --engine=memory", "--data-dir: expected a DIR behind it"),
+        ("-data-dir -engine=memory", "--data-dir: expected a DIR behind it"),
         (
             "--initial-cluster=a=b",
             "--initial-cluster: there is no such flag; a server belongs to the store that it is started on: leave it \
