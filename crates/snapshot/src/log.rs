@@ -13,6 +13,8 @@ const FILLED_UP: u64 = 7;
 
 /// The kind of a record that holds an entry.
 const ENTRY: i64 = 2;
+/// The kind of one that says that the state was saved, or was received from the leader.
+const SNAPSHOT: i64 = 5;
 /// The kind of an entry that holds a request. Others are about members.
 const REQUEST: i32 = 0;
 
@@ -37,6 +39,19 @@ struct Entry {
     data: Bytes,
 }
 
+/// As etcd's `walpb.Snapshot`.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct Snapshot {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+}
+
+/// The records that tell how far a member has come.
+enum Logged {
+    Entry(Entry),
+    Snapshot(Snapshot),
+}
+
 /// What a crash leaves at the end of a log.
 struct Torn;
 
@@ -50,8 +65,8 @@ pub fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Whether the log in `dir` has a request behind the entry `applied`. A torn record may have been one. One file is in
-/// memory at a time, of 64 MB as etcd has them.
+/// Whether the log in `dir` has a request behind the entry `applied`, or tells of a later state: etcd notes one that it was sent before
+/// that replaces its file. A torn record may have been a request. One file is in memory at a time, of 64 MB as etcd has them.
 pub(crate) fn has_more(dir: &Path, applied: u64) -> io::Result<bool> {
     let mut missing = None;
     for file in log_files(dir)? {
@@ -60,7 +75,9 @@ pub(crate) fn has_more(dir: &Path, applied: u64) -> io::Result<bool> {
             let entry = match next(&mut rest) {
                 Err(Torn) => return Ok(true),
                 Ok(None) => break,
-                Ok(Some(entry)) => entry,
+                Ok(Some(Logged::Snapshot(state))) if state.index > applied => return Ok(true),
+                Ok(Some(Logged::Snapshot(_))) => continue,
+                Ok(Some(Logged::Entry(entry))) => entry,
             };
             // A new leader writes over what was not agreed upon, from this entry on.
             missing = missing.filter(|missing| *missing < entry.index);
@@ -72,8 +89,8 @@ pub(crate) fn has_more(dir: &Path, applied: u64) -> io::Result<bool> {
     Ok(missing.is_some())
 }
 
-/// The next entry of a file; none at its end, which is filled with zeros.
-fn next(rest: &mut Bytes) -> Result<Option<Entry>, Torn> {
+/// The next of them in a file; none at its end, which is filled with zeros.
+fn next(rest: &mut Bytes) -> Result<Option<Logged>, Torn> {
     loop {
         let frame = rest.try_get_u64_le().unwrap_or_default();
         if frame == 0 {
@@ -87,9 +104,12 @@ fn next(rest: &mut Bytes) -> Result<Option<Entry>, Torn> {
         let record = rest.split_to(usize::try_from(len).map_err(|_| Torn)?);
         rest.advance(usize::try_from(filled_up).map_err(|_| Torn)?);
         let record = Record::decode(record).map_err(|_| Torn)?;
-        if record.kind == ENTRY {
-            return Entry::decode(record.data).map(Some).map_err(|_| Torn);
-        }
+        let logged = match record.kind {
+            ENTRY => Entry::decode(record.data).map(Logged::Entry),
+            SNAPSHOT => Snapshot::decode(record.data).map(Logged::Snapshot),
+            _ => continue,
+        };
+        return logged.map(Some).map_err(|_| Torn);
     }
 }
 
@@ -136,5 +156,13 @@ mod tests {
         let file = file_of(&[entry(4, 0, "e")]);
         write("0002-0004.wal", &file[..12]);
         assert!(has_more(4), "a record that is cut off");
+    }
+
+    #[test]
+    fn a_state_that_was_received_and_has_not_replaced_the_file_is_missing() {
+        let temp = tempfile::tempdir().unwrap();
+        let received = Record { kind: SNAPSHOT, data: Snapshot { index: 100 }.encode_to_vec().into() };
+        fs::write(temp.path().join("0000-0000.wal"), file_of(&[entry(3, 0, "a"), received])).unwrap();
+        assert_eq!([3, 100].map(|applied| has_more(temp.path(), applied).unwrap()), [true, false]);
     }
 }

@@ -34,8 +34,8 @@ pub(crate) enum ImportCommandFailure {
     },
     /// Writes are missing in it.
     #[error(
-        "{} lacks writes that are in etcd's log, {}: that etcd was not stopped cleanly. Start it once more and stop it with \
-         SIGTERM, or import what `etcdctl snapshot save` saves from it. --skip-hash-check imports the file without these writes",
+        "{} lacks writes that are in etcd's log, {}: that etcd was not stopped cleanly. Start it once more, with enough \
+         members for a quorum, and stop it with SIGTERM, or import what `etcdctl snapshot save` saves from it. --skip-hash-check imports the file without these writes",
         .file.display(), .log.display()
     )]
     Behind {
