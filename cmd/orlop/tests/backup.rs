@@ -614,6 +614,8 @@ fn over_tls_both_sides_have_to_be_known() {
     let [cert, key, ca] = as_client(ours.flags("client", &ours));
     let endpoint = format!("--endpoints={url}");
     succeeded(&output(&["backup", &endpoint, &to("a"), &ca, &cert, &key], &[]));
+    let without_scheme = endpoint.replace("https://", "");
+    succeeded(&output(&["backup", &without_scheme, &to("c"), &ca, &cert, &key], &[]));
     let refused = failed(&output(&["backup", &endpoint, &to("b")], &[]));
     assert!(refused.contains("say with --cacert who signs the server's certificate"), "{refused}");
     failed(&output(&["backup", &endpoint, &to("b"), &ca], &[]));

@@ -127,9 +127,13 @@ async fn what_cannot_be_done_is_refused_with_the_reason() {
 
 #[cfg(feature = "cluster-tests")]
 mod fleet {
+    use proto::operator::partitions_client::PartitionsClient;
+    use proto::operator::{ListRequest, MoveRequest};
+    use tonic::Code;
+
     use super::*;
     use crate::cluster::Cluster;
-    use crate::members::{PATIENT, members, members_with};
+    use crate::members::{Member, PATIENT, members, members_with};
     use crate::writers::unknown;
 
     /// Who owns each partition, in the order of their numbers.
@@ -148,8 +152,6 @@ mod fleet {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_store_founded_whole_is_split_spread_and_moved_and_no_write_fails() {
-        // Each has 12 s, which is not enough on every machine.
-        const MOVES: usize = 5;
         let cluster = Cluster::start();
         let members = members_with(&cluster, ["a", "b", "c"], &[PATIENT]).await;
         let channels = [members[0].connect().await, members[1].connect().await, members[2].connect().await];
@@ -173,9 +175,7 @@ mod fleet {
         // Where somebody has put it, it stays.
         let of_c = owners(&members[0].address).iter().position(|owner| owner == "c").unwrap();
         let id = (of_c + 1).to_string();
-        let again = || partition(&members[2].address, &["move", &id, "b"]);
-        let moved = (1..MOVES).map(|_| again()).find(|moved| moved.status.success());
-        let said = succeeded(&moved.unwrap_or_else(again));
+        let said = succeeded(&partition(&members[2].address, &["move", &id, "b"]));
         assert_eq!(said, format!("partition {id} is owned by b\n"));
         assert_eq!(owners(&members[0].address)[of_c], "b");
         for channel in &channels {
@@ -270,8 +270,15 @@ mod fleet {
         check(&channel, first, written.into_iter().map(Result::unwrap).collect()).await;
     }
 
+    /// Which servers a command is told of.
+    #[derive(Clone, Copy, PartialEq)]
+    enum Endpoints {
+        Leader,
+        Both,
+    }
+
     /// Kills the leader when the commit of a split has met this fault. Whether the next one finds the store split.
-    async fn is_split_by_a_leader_that_dies_at(fault: &str) -> bool {
+    async fn is_split_by_a_leader_that_dies_at(fault: &str, endpoints: Endpoints) -> bool {
         const COMMITS: &str = "1000";
         let cluster = Cluster::with_faults();
         let region = cluster.region_of_keys();
@@ -282,15 +289,24 @@ mod fleet {
         let first = put(&channel, "/a", "old").await.unwrap();
         put(&channel, "/f", "old").await.unwrap();
         cluster.admin(&format!("/inject?method=KvCommit&kind={fault}&region={region}&count={COMMITS}"));
-        let leader = members[0].address.clone();
-        let splitting = std::thread::spawn(move || partition(&leader, &["split", "/d"]));
+        let asked = match endpoints {
+            Endpoints::Leader => members[0].address.clone(),
+            Endpoints::Both => format!("{},{address}", members[0].address),
+        };
+        let splitting = std::thread::spawn(move || partition(&asked, &["split", "/d"]));
         while cluster.admin("/unmet") == COMMITS {
             pause().await;
         }
         members[0].program.signal(Signal::KILL);
         members[0].program.wait();
         cluster.admin("/clear");
-        splitting.join().unwrap();
+        let outcome = splitting.join().unwrap();
+        match endpoints {
+            Endpoints::Leader => {
+                assert!(failed(&outcome).contains("whether it was done all the same"), "{outcome:?}")
+            }
+            Endpoints::Both => assert_eq!(succeeded(&outcome), "partition 2 begins with /d\n"),
+        }
         while put(&channel, "/end", "").await.is_err() {
             pause().await;
         }
@@ -306,12 +322,37 @@ mod fleet {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_split_whose_leader_dies_before_it_is_committed_has_not_happened() {
-        assert!(!is_split_by_a_leader_that_dies_at("stall").await);
+        assert!(!is_split_by_a_leader_that_dies_at("stall", Endpoints::Leader).await);
     }
 
     /// The map of partitions lies in another region than the primary key, and is left locked.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_split_whose_leader_dies_before_it_hears_of_the_commit_has_happened() {
-        assert!(is_split_by_a_leader_that_dies_at("hang").await);
+        assert!(is_split_by_a_leader_that_dies_at("hang", Endpoints::Leader).await);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_split_whose_leader_dies_is_asked_of_the_next_one_and_made_once() {
+        for fault in ["stall", "hang"] {
+            assert!(is_split_by_a_leader_that_dies_at(fault, Endpoints::Both).await, "{fault}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_that_cannot_see_that_it_was_replaced_tells_nothing_of_partitions() {
+        let cluster = Cluster::with_faults();
+        let region = cluster.region_of_all();
+        let [blind] = members(&cluster.second_entrance(), ["a"]).await;
+        let other = Member::start(&cluster, "b");
+        other.ready().await;
+        let mut client = PartitionsClient::new(blind.connect().await);
+        cluster.admin(&format!("/cut?region={region}"));
+        while put(&other.connect_again().await, "k", "1").await.is_err() {
+            pause().await;
+        }
+        assert_eq!(client.list(ListRequest {}).await.unwrap_err().code(), Code::Unavailable);
+        let to_itself = MoveRequest { partition: 1, server: "a".to_owned() };
+        assert_eq!(client.r#move(to_itself).await.unwrap_err().code(), Code::Unavailable);
+        assert_eq!(owners(&format!("{},{}", blind.address, other.address)), ["b"]);
     }
 }

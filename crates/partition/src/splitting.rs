@@ -37,6 +37,9 @@ pub enum SplitFailure {
     /// The engine did not take it.
     #[error("the partition was not split: {0}")]
     Unavailable(String),
+    /// The engine has no space for it: to ask again is of no use until it has.
+    #[error("the partition was not split: {0}")]
+    NoSpace(String),
     /// It may have been done, or not.
     #[error("it is not known whether the partition was split: {0}")]
     Undetermined(String),
@@ -92,7 +95,7 @@ impl Splitting {
             |revision| self.shared.map().split(key, revision).map_err(|bad| Broken::Split(bad.into()));
         split_at(self.shared.published())?;
         if office.leadership.is_engine_full() {
-            return Err(Broken::Split(SplitFailure::Unavailable("TiKV is full: give it space".to_owned())));
+            return Err(Broken::Split(SplitFailure::NoSpace("TiKV is full: give it space".to_owned())));
         }
         let shutdown = office.opening.world.supervisor.shutdown().clone();
         let stopping = |_| Broken::Split(SplitFailure::Unavailable("the store is stopping".to_owned()));
@@ -124,9 +127,8 @@ impl Splitting {
         let bodies = vec![Body::Filler, Body::Takeover];
         match append_to_all(logs, bodies, newest, BatchClass::Reclaim, writes).await {
             Ok(()) => Ok(()),
-            Err(AppendError::Refused(reason) | AppendError::NoSpace(reason)) => {
-                Err(Broken::Split(SplitFailure::Unavailable(reason)))
-            }
+            Err(AppendError::Refused(reason)) => Err(Broken::Split(SplitFailure::Unavailable(reason))),
+            Err(AppendError::NoSpace(reason)) => Err(Broken::Split(SplitFailure::NoSpace(reason))),
             Err(AppendError::Deposed(reason) | AppendError::Closed(reason)) => {
                 Err(Broken::Process(SplitFailure::Unavailable(reason.clone()), reason))
             }

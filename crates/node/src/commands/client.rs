@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use thiserror::Error;
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 
 /// How long one endpoint may take to answer, at first and when it is asked whether it is still there.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -28,7 +31,7 @@ pub struct ClientArguments {
 /// How a server is known, and what it is shown.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
 pub struct ClientTlsArguments {
-    /// Who signs the certificates of servers, PEM; needed with https://
+    /// Who signs the certificates of servers, PEM; needed with https://, which an endpoint without a scheme then is
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
     /// The certificate to show, PEM
@@ -53,7 +56,14 @@ pub(crate) enum ClientFailure {
 impl ClientArguments {
     /// A connection with the first endpoint that answers.
     pub(super) async fn connect(&self) -> Result<Channel, ClientFailure> {
-        self.tls.servers("--endpoints", &self.endpoints).connect().await
+        self.connect_in_turn(0).await
+    }
+
+    /// The same, but each `turn` begins with another one: a server may answer and yet be cut off.
+    pub(super) async fn connect_in_turn(&self, turn: usize) -> Result<Channel, ClientFailure> {
+        let mut endpoints = self.endpoints.clone();
+        endpoints.rotate_left(turn % self.endpoints.len().max(1));
+        self.tls.servers("--endpoints", &endpoints).connect().await
     }
 }
 
@@ -91,12 +101,14 @@ impl Servers<'_> {
     /// A connection with the first one that answers.
     pub(super) async fn connect(&self) -> Result<Channel, ClientFailure> {
         let mut reasons = Vec::new();
-        for endpoint in self.endpoints {
+        for (place, endpoint) in self.endpoints.iter().enumerate() {
             let server = self.endpoint(endpoint)?;
-            match tokio::time::timeout(CONNECT_TIME_MAX, server.connect()).await {
-                Ok(Ok(channel)) => return Ok(channel),
-                Ok(Err(error)) => reasons.push(format!("{endpoint}: {}", with_causes(&error))),
-                Err(_) => reasons.push(format!("{endpoint}: nothing within {CONNECT_TIME_MAX:?}")),
+            // The last one may take longer, as there is nobody else to turn to.
+            let is_last = place + 1 == self.endpoints.len();
+            let time_max = if is_last { KEEPALIVE + CONNECT_TIME_MAX } else { CONNECT_TIME_MAX };
+            match answered(&server, time_max).await {
+                Ok(channel) => return Ok(channel),
+                Err(reason) => reasons.push(format!("{endpoint}: {reason}")),
             }
         }
         Err(ClientFailure::Unreachable(reasons.join("; ")))
@@ -106,7 +118,9 @@ impl Servers<'_> {
     pub(crate) fn endpoint(&self, given: &str) -> Result<Endpoint, ClientFailure> {
         let flag = self.flags.endpoints;
         let wrong = |reason: String| ClientFailure::Endpoint { flag, endpoint: given.to_owned(), reason };
-        let url = if given.contains("://") { given.to_owned() } else { format!("http://{given}") };
+        // As etcdctl: who names certificates does not mean to talk in the clear.
+        let scheme = if self.cacert.is_some() || self.identity.is_some() { "https" } else { "http" };
+        let url = if given.contains("://") { given.to_owned() } else { format!("{scheme}://{given}") };
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| wrong(with_causes(&error)))?;
         let endpoint = endpoint
             .http2_keep_alive_interval(KEEPALIVE)
@@ -134,6 +148,30 @@ impl Servers<'_> {
         }
         endpoint.tls_config(tls).map_err(|error| wrong(with_causes(&error)))
     }
+}
+
+/// A connection, or why there is none.
+pub(super) async fn connected(server: &Endpoint) -> Result<Channel, String> {
+    match timeout(CONNECT_TIME_MAX, server.connect()).await {
+        Ok(connected) => connected.map_err(|error| with_causes(&error)),
+        Err(_) => Err(format!("nothing within {CONNECT_TIME_MAX:?}")),
+    }
+}
+
+/// A connection on which any answer at all has come within `time_max`, also a refusal. One is made as well with a server that is frozen,
+/// still starts, or is about to refuse the certificate.
+async fn answered(server: &Endpoint, time_max: Duration) -> Result<Channel, String> {
+    let channel = connected(server).await?;
+    match timeout(time_max, HealthClient::new(channel.clone()).check(HealthCheckRequest::default())).await {
+        Err(_) => Err(format!("nothing within {time_max:?}")),
+        Ok(Err(status)) if is_of_the_connection(&status) => Err(told(&status)),
+        Ok(_) => Ok(channel),
+    }
+}
+
+/// Whether the connection has failed, and no server has said this.
+pub(super) fn is_of_the_connection(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
 }
 
 /// What a server answered; where it did not, why the connection failed.

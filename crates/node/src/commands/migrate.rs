@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 use super::OutputFormat;
-use super::client::{ClientFailure, Flags, Servers};
+use super::client::{ClientFailure, Flags, Servers, connected};
 use super::splits::SplitArguments;
 use super::store::{StoreArguments, StoreFailure, runtime};
 use crate::console;
@@ -96,7 +96,7 @@ struct SourceArguments {
     /// Servers of the source; the first that answers is used
     #[arg(long, value_name = "URLS", value_delimiter = ',', required = true)]
     from: Vec<String>,
-    /// Who signs the certificates of these servers, PEM; needed with https://
+    /// Who signs the certificates of these servers, PEM; needed with https://, which an endpoint without a scheme then is
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<PathBuf>,
     /// The certificate to show them, PEM
@@ -112,9 +112,8 @@ impl SourceArguments {
         let Self { from_cacert, from_cert, from_key, .. } = self;
         let flags = Flags { endpoints: "--from", cacert: "--from-cacert" };
         let identity = from_cert.as_ref().zip(from_key.as_ref());
-        Servers { flags, endpoints: std::slice::from_ref(endpoint), cacert: from_cacert, identity }
-            .connect()
-            .await
+        let server = Servers { flags, endpoints: &[], cacert: from_cacert, identity }.endpoint(endpoint)?;
+        connected(&server).await.map_err(|reason| ClientFailure::Unreachable(format!("{endpoint}: {reason}")))
     }
 }
 

@@ -1,26 +1,35 @@
 //! `orlop partition`: the partitions of a running store, seen and changed.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
+use base::{Clock, SystemClock};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use proto::operator::partitions_client::PartitionsClient;
-use proto::operator::{ListRequest, ListResponse, MoveRequest, Partition, SplitRequest, SplitResponse};
+use proto::operator::{ListRequest, ListResponse, MoveRequest, Partition, SplitRequest};
 use serde_json::{Value, json};
 use thiserror::Error;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::OutputFormat;
-use super::client::{ClientArguments, ClientFailure, told};
+use super::client::{ClientArguments, ClientFailure, is_of_the_connection, told};
 use super::store::runtime;
 use crate::console;
+
+/// For so long a command asks again while the store is unavailable: several changes of the leader.
+const ASKING_TIME_MAX: Duration = Duration::from_secs(30);
+/// The pause before it does.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 pub(super) const ABOUT: &str = "\
 Shows and changes how the keys of a running store are split.
 
 A partition is a range of keys with a log of its own. Partitions are written at the same time, and by different servers, so
-that no single log is the ceiling. What is split moves no data, and reads, writes and watches go on.";
+that no single log is the ceiling. What is split moves no data, and reads, writes and watches go on.
+
+While the store is unavailable, as when its leader changes, these commands ask again for 30 seconds, each endpoint in turn.";
 
 pub(super) const DETAILS: &str = "\
 Example: what there is
@@ -59,14 +68,14 @@ Exit codes: 0 split, 1 not split, or not known, as it says; 64 the command line 
 pub(super) const ABOUT_MOVE: &str = "\
 Gives a partition to the server of this name, and waits until that one owns it.
 
-The partition stays there as long as the server lives: otherwise partitions are spread evenly. A transaction over several
-partitions fetches it back to the leader.";
+Otherwise partitions are spread evenly; this one is left where it is. That ends when the server stops, when another one comes to
+lead, and when the leader fetches the partition back: to split it, or for a transaction over several partitions.";
 
 pub(super) const DETAILS_MOVE: &str = "\
 Example: partition 3 to the server whose --name is orlop-1
   orlop partition move 3 orlop-1
 
-Exit codes: 0 moved, 1 not moved, 64 the command line is wrong.";
+Exit codes: 0 moved, 1 not moved, or not known, as it says; 64 the command line is wrong.";
 
 /// The arguments of `orlop partition`.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
@@ -128,13 +137,15 @@ struct MoveArguments {
 #[derive(Debug, Error)]
 enum PartitionFailure {
     #[error("{0}")]
-    SetUp(String),
+    Other(String),
     #[error(transparent)]
     Client(#[from] ClientFailure),
     #[error("this server knows nothing of partitions: is it an orlop of this version?")]
     Unknown,
     #[error("{}", told(.0))]
     Server(Status),
+    #[error("{0}; whether it was done all the same shows `orlop partition list`")]
+    Undetermined(String),
 }
 
 impl From<Status> for PartitionFailure {
@@ -149,7 +160,7 @@ impl From<Status> for PartitionFailure {
 /// Does what was asked for, and says what it was.
 pub(super) fn run(arguments: &PartitionArguments) -> ExitCode {
     let done = runtime()
-        .map_err(|error| PartitionFailure::SetUp(error.to_string()))
+        .map_err(|error| PartitionFailure::Other(error.to_string()))
         .and_then(|runtime| runtime.block_on(carry_out(&arguments.command)));
     match done {
         Ok(text) => console::print(&text),
@@ -160,15 +171,18 @@ pub(super) fn run(arguments: &PartitionArguments) -> ExitCode {
 async fn carry_out(command: &PartitionCommand) -> Result<String, PartitionFailure> {
     match command {
         PartitionCommand::List(ListArguments { client, output }) => {
-            let listed = connect(client).await?.list(ListRequest {}).await?.into_inner();
+            let listed = match ask(client, async |leader, _| list(leader).await).await {
+                // A list changes nothing.
+                Err(PartitionFailure::Undetermined(why)) => return Err(PartitionFailure::Other(why)),
+                listed => listed?,
+            };
             Ok(match output {
                 OutputFormat::Text => as_table(&listed),
                 OutputFormat::Json => format!("{}\n", as_json(&listed)),
             })
         }
         PartitionCommand::Split(SplitArguments { client, at, output }) => {
-            let request = SplitRequest { key: at.clone() };
-            let SplitResponse { id } = connect(client).await?.split(request).await?.into_inner();
+            let id = ask(client, async |leader, is_again| split(leader, at, is_again).await).await?;
             Ok(match output {
                 OutputFormat::Text => format!("partition {id} begins with {}\n", at.escape_ascii()),
                 OutputFormat::Json => {
@@ -178,7 +192,7 @@ async fn carry_out(command: &PartitionCommand) -> Result<String, PartitionFailur
         }
         PartitionCommand::Move(MoveArguments { client, partition, server, output }) => {
             let request = MoveRequest { partition: *partition, server: server.clone() };
-            connect(client).await?.r#move(request).await?;
+            ask(client, async |mut leader, _| leader.r#move(request.clone()).await).await?;
             Ok(match output {
                 OutputFormat::Text => format!("partition {partition} is owned by {server}\n"),
                 OutputFormat::Json => format!("{}\n", json!({ "partition": partition, "owner": server })),
@@ -187,8 +201,45 @@ async fn carry_out(command: &PartitionCommand) -> Result<String, PartitionFailur
     }
 }
 
-async fn connect(client: &ClientArguments) -> Result<PartitionsClient<Channel>, PartitionFailure> {
-    Ok(PartitionsClient::new(client.connect().await?))
+/// Makes a call until the store is available for it, but begins none after [`ASKING_TIME_MAX`], nor when no server is left. The call is
+/// told whether one has gone before it, which may have been carried out.
+async fn ask<T>(
+    client: &ClientArguments,
+    call: impl AsyncFn(PartitionsClient<Channel>, bool) -> Result<T, Status>,
+) -> Result<T, PartitionFailure> {
+    let late = SystemClock.now() + ASKING_TIME_MAX;
+    let (mut channel, mut turn) = (client.connect().await?, 0);
+    loop {
+        let why = match call(PartitionsClient::new(channel), turn > 0).await {
+            Err(status) if status.code() == Code::Unavailable || is_of_the_connection(&status) => {
+                told(&status)
+            }
+            answer => return Ok(answer?),
+        };
+        if SystemClock.now() >= late {
+            return Err(PartitionFailure::Undetermined(why));
+        }
+        SystemClock.sleep_until(SystemClock.now() + ASK_AGAIN_AFTER).await;
+        turn += 1;
+        let connected = client.connect_in_turn(turn).await;
+        channel = connected.map_err(|gone| PartitionFailure::Undetermined(format!("{why}; then {gone}")))?;
+    }
+}
+
+async fn list(mut leader: PartitionsClient<Channel>) -> Result<ListResponse, Status> {
+    Ok(leader.list(ListRequest {}).await?.into_inner())
+}
+
+/// The number of the partition that begins with `at` now; after a call that may have made it, also of one that is there already.
+async fn split(mut leader: PartitionsClient<Channel>, at: &Bytes, is_again: bool) -> Result<u32, Status> {
+    match leader.split(SplitRequest { key: at.clone() }).await {
+        Ok(response) => Ok(response.into_inner().id),
+        Err(there) if is_again && there.code() == Code::AlreadyExists => {
+            let made = list(leader).await?.partitions.into_iter().find(|partition| partition.start == at);
+            made.map(|partition| partition.id).ok_or(there)
+        }
+        Err(status) => Err(status),
+    }
 }
 
 fn as_json(listed: &ListResponse) -> Value {

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use layout::log::PartitionId;
+use layout::log::{Incarnation, PartitionId};
 use layout::map::BadSplits;
 use model::{Key, RangeEnd};
 use partition::SplitFailure;
@@ -11,13 +11,16 @@ use proto::operator::partitions_server::Partitions;
 use proto::operator::{
     ListRequest, ListResponse, MoveRequest, MoveResponse, Partition, SplitRequest, SplitResponse,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tracing::info;
 
 use crate::backend::Backend;
+use crate::failure;
 
 /// A partition that is moved has to be at its new owner within this time: twice what a change of hands may take.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(12);
+/// A server that the leader does not know as one that can own partitions is waited for so long: a new leader knows nobody at first.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often it is looked whether it is there.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
@@ -68,7 +71,7 @@ impl PartitionsService {
         let (assignments, clock) = (self.0.store.assignments(), &self.0.clock);
         let owner = match server == self.0.config.name {
             true => None,
-            false => Some(self.member(server)?),
+            false => Some(self.awaited_member(server).await?),
         };
         if assignments.is_engine_full() {
             return Err(Status::resource_exhausted("TiKV is full, and nothing is moved until it has space"));
@@ -95,8 +98,30 @@ impl PartitionsService {
         }
     }
 
+    /// What a leader that was replaced knows of partitions is of the past.
+    async fn confirm(&self) -> Result<(), Status> {
+        self.0.store.system.confirm().await.map_err(|error| failure::read(error.into()))
+    }
+
+    /// The server of this name, if it can own partitions within [`JOIN_TIME_MAX`].
+    async fn awaited_member(&self, name: &str) -> Result<Incarnation, Status> {
+        let clock = &self.0.clock;
+        let late = clock.now() + JOIN_TIME_MAX;
+        loop {
+            let member = self.member(name);
+            let is_unknown = member.as_ref().is_err_and(|status| status.code() == Code::NotFound);
+            if !is_unknown || self.0.peers.is_none() {
+                return member;
+            }
+            if clock.now() >= late {
+                return self.confirm().await.and(member);
+            }
+            clock.sleep_until(clock.now() + LOOK_EVERY).await;
+        }
+    }
+
     /// The server of this name, if it can own partitions now.
-    fn member(&self, name: &str) -> Result<layout::log::Incarnation, Status> {
+    fn member(&self, name: &str) -> Result<Incarnation, Status> {
         let nobody = || {
             // It comes back in a header, which has to be short.
             let name: String = name.chars().take(NAME_SHOWN_CHARACTERS).collect();
@@ -120,7 +145,9 @@ fn status_of(failure: SplitFailure) -> Status {
     let text = failure.to_string();
     match failure {
         SplitFailure::Bad(BadSplits::There(_)) => Status::already_exists(text),
-        SplitFailure::Bad(BadSplits::Number(_)) => Status::resource_exhausted(text),
+        SplitFailure::Bad(BadSplits::Number(_)) | SplitFailure::NoSpace(_) => {
+            Status::resource_exhausted(text)
+        }
         SplitFailure::Bad(BadSplits::Order(..) | BadSplits::Length(_)) => Status::invalid_argument(text),
         SplitFailure::NotLeading | SplitFailure::Unavailable(_) | SplitFailure::Undetermined(_) => {
             Status::unavailable(text)
@@ -132,6 +159,7 @@ fn status_of(failure: SplitFailure) -> Status {
 impl Partitions for PartitionsService {
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
         self.0.access(request.extensions()).administer()?;
+        self.confirm().await?;
         let revision = self.0.store.keys.revision().get();
         Ok(Response::new(ListResponse { revision, partitions: self.list_now() }))
     }
@@ -140,13 +168,15 @@ impl Partitions for PartitionsService {
         self.0.access(request.extensions()).administer()?;
         let key = Key::new(request.into_inner().key)
             .map_err(|_| Status::invalid_argument("say before which key to split: none is given"))?;
-        let PartitionId(id) = self.0.store.keys.split(key).await.map_err(status_of)?;
+        let splitting = async { self.0.store.keys.split(key).await.map_err(status_of) };
+        let PartitionId(id) = self.0.within_timeout(splitting).await?;
         Ok(Response::new(SplitResponse { id }))
     }
 
     async fn r#move(&self, request: Request<MoveRequest>) -> Result<Response<MoveResponse>, Status> {
         self.0.access(request.extensions()).administer()?;
         let MoveRequest { partition, server } = request.into_inner();
+        self.confirm().await?;
         let place = PartitionId(partition).place();
         if partition == 0 || place >= self.0.store.keys.partition_count() {
             return Err(Status::not_found(format!("there is no partition {partition}")));

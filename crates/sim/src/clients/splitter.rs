@@ -31,7 +31,10 @@ impl Client {
                 self.world.check(is_there, || format!("a split before {key} was refused: {bad}"));
             }
             Ok(Err(
-                SplitFailure::NotLeading | SplitFailure::Unavailable(_) | SplitFailure::Undetermined(_),
+                SplitFailure::NotLeading
+                | SplitFailure::Unavailable(_)
+                | SplitFailure::NoSpace(_)
+                | SplitFailure::Undetermined(_),
             ))
             | Err(_) => {}
         }
