@@ -22,8 +22,8 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest,
-    RangeResponse, WatchCreateRequest, WatchRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    PutRequest, RangeResponse, WatchCreateRequest, WatchRequest,
 };
 use proto::mvccpb::KeyValue;
 use single::{all, start, stop};
@@ -252,6 +252,55 @@ async fn leases_that_are_granted_while_a_backup_begins_are_in_it() {
     stop(server);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_of_leases_that_come_and_go_while_a_backup_begins_are_in_it_and_end_after_a_restore() {
+    let temp = tempfile::tempdir().unwrap();
+    let (server, address, channel) = start(&temp.path().join("old")).await;
+    // So that listing them takes a moment.
+    together((0..2000).map(async |_| _ = grant(&channel).await)).await;
+    let mut clients = tokio::task::JoinSet::new();
+    for client in 0..32 {
+        let channel = channel.clone();
+        clients.spawn(async move {
+            loop {
+                let id = grant(&channel).await;
+                put(&channel, &format!("/lock/{client}"), b"x", id).await;
+                LeaseClient::new(channel.clone()).lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+            }
+        });
+    }
+    // Nearly each backup has some.
+    let with_ended_leases = |round: usize| {
+        let (file, new) = (temp.path().join(format!("{round}.backup")), temp.path().join(format!("{round}")));
+        succeeded(&backup(&address, &file, &[]));
+        let said: serde_json::Value =
+            serde_json::from_str(&succeeded(&restore(&file, &new, &["-o=json"]))).unwrap();
+        let [keys, ending] = ["keys", "keys_of_ended_leases"].map(|name| said[name].as_u64().unwrap());
+        (ending > 0).then_some((new, keys - ending))
+    };
+    let (new, lasting) = (0..50).find_map(with_ended_leases).expect("a lease has ended during a backup");
+    clients.shutdown().await;
+    drop(channel);
+    stop(server);
+    succeeded(&output(&["check", &format!("--data-dir={}", new.display())], &[]));
+    let (server, _, channel) = start(&new).await;
+    while all(&channel).await.kvs.len() as u64 > lasting {
+        clients::pause().await;
+    }
+    drop(channel);
+    stop(server);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_endpoint_that_takes_connections_and_says_nothing_is_passed_over() {
+    let temp = tempfile::tempdir().unwrap();
+    let (server, address, _) = start(&temp.path().join("old")).await;
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let both = format!("{},{address}", frozen.local_addr().unwrap());
+    succeeded(&backup(&both, &temp.path().join("a.backup"), &[]));
+    stop(server);
+}
+
 /// Goes on with a backup that was killed. One that has no keys yet is begun anew, as the refusal says.
 fn go_on(partial: &Path, backup: impl Fn(&[&str]) -> Output) {
     let resumed = backup(&["--resume"]);
@@ -280,9 +329,8 @@ async fn a_backup_that_is_killed_leaves_nothing_under_its_name() {
         std::thread::yield_now();
     }
     child.kill().unwrap();
-    let was_faster = child.wait().unwrap().success();
-    assert_eq!(file.exists(), was_faster);
-    if !was_faster {
+    // What has the name is whole, as is seen below: also where the kill came between that and its end.
+    if !child.wait().unwrap().success() && !file.exists() {
         go_on(&partial, |flags| backup(&address, &file, flags));
     }
     let said = succeeded(&output(&["restore", "--dry-run", &file.display().to_string()], &[]));
@@ -342,15 +390,25 @@ async fn a_restore_that_is_killed_is_no_store_and_nothing_goes_on_with_it() {
     stop(server);
     let new = temp.path().join("new");
     // One that was faster shows nothing: then it is tried again.
-    let is_killed = (0..KILLS).any(|_| {
+    let mut is_killed = false;
+    for _ in 0..KILLS {
         let _ = std::fs::remove_dir_all(&new);
-        kill_restore(&file, &new)
-    });
+        if !kill_restore(&file, &new) {
+            continue;
+        }
+        if !output(&["check", "--data-dir", &new.display().to_string()], &[]).status.success() {
+            is_killed = true;
+            break;
+        }
+        // The kill came between its last write and its end.
+        let (server, _, channel) = start(&new).await;
+        assert_eq!(all(&channel).await.kvs.len(), 99, "what passes for a store is all of it");
+        drop(channel);
+        stop(server);
+    }
     assert!(is_killed, "a restore was faster than the kill {KILLS} times");
     let refused = failed(&restore(&file, &new, &[]));
     assert!(refused.contains("is not empty"), "{refused}");
-    let checked = output(&["check", "--data-dir", &new.display().to_string()], &[]);
-    assert_ne!(checked.status.code(), Some(0), "{}", text(&checked.stdout));
     std::fs::remove_dir_all(&new).unwrap();
     succeeded(&restore(&file, &new, &[]));
 }
@@ -515,7 +573,7 @@ async fn an_incremental_backup_that_is_killed_is_gone_on_with() {
         std::thread::yield_now();
     }
     child.kill().unwrap();
-    if !child.wait().unwrap().success() {
+    if !child.wait().unwrap().success() && !next.exists() {
         go_on(&partial, |flags| since(&address, &full, &next, flags));
     }
     stop(server);

@@ -20,9 +20,12 @@ pub struct LeaseRecord {
 }
 
 impl LeaseRecord {
-    /// The time to live for a copy that knows nothing of revoking: there such a lease ends as soon as any can.
+    /// The time to live in a copy of a lease that is being revoked, or has ended while keys were copied: it ends as soon as any can.
+    pub const ENDED_TTL_SECS: i64 = 1;
+
+    /// The time to live for a copy that knows nothing of revoking.
     pub fn copied_ttl_secs(self) -> i64 {
-        if self.revoking { 1 } else { self.ttl_secs }
+        if self.revoking { LeaseRecord::ENDED_TTL_SECS } else { self.ttl_secs }
     }
 }
 

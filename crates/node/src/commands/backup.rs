@@ -118,17 +118,16 @@ async fn backup(arguments: &BackupArguments) -> Result<(PathBuf, Head, Totals), 
         }
         return finish((source, previous), target, begun).await;
     }
-    // Leases have no revision. One that a key hangs on was there at the head's: it is in one of these two lists, unless it came
-    // after the first and went before the second, which is noticed.
-    let mut leases = source.leases().await?;
     let mut head = source.head().await?;
-    leases.extend(source.leases().await?);
+    // Leases have no revision. One that a key hangs on was there at the head's: it is in this list, or has ended since, and is
+    // restored as one that is about to.
+    let leases = source.leases().await?;
     if let Some(previous) = &previous {
         previous.is_before(&head)?;
         head.since = Some(previous.since());
     }
     let target = Target::new(&arguments.to, &head)?;
-    let begun = target.begin(head, leases)?;
+    let begun = target.begin(head, &leases)?;
     finish((source, previous), target, begun).await
 }
 

@@ -2,11 +2,13 @@
 
 mod files;
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use backup::{Head, Record, Totals};
 use clap::Args;
+use layout::system::LeaseRecord;
 use model::{LeaseId, Revision};
 use partition::{Import, ImportFailure};
 use serde_json::json;
@@ -90,8 +92,6 @@ enum RestoreFailure {
     File(#[from] FileFailure),
     #[error("--bump-revision {0} leaves too few revisions to go on with: take a smaller one")]
     Revision(i64),
-    #[error("a key hangs on a lease that is not in the backup")]
-    Lease,
     #[error("{place}: {source}")]
     Occupied { place: String, source: ImportFailure },
     #[error(
@@ -107,53 +107,67 @@ enum RestoreFailure {
 pub(super) fn run(arguments: &RestoreArguments) -> ExitCode {
     let runtime = runtime().map_err(RestoreFailure::from);
     match runtime.and_then(|runtime| runtime.block_on(restore(arguments))) {
-        Ok((Totals { keys, leases, bytes, .. }, revision)) => console::report(&match arguments.output {
-            OutputFormat::Json => {
-                let (restored, revision) = (!arguments.dry_run, revision.get());
-                let to = restored.then(|| arguments.store.place());
-                let said = json!({
-                    "restored": restored, "to": to, "keys": keys, "leases": leases, "bytes": bytes, "revision": revision
-                });
-                format!("{said}\n")
-            }
-            OutputFormat::Text if arguments.dry_run => {
-                let file = arguments.file.display();
-                let whole = match arguments.next.last() {
-                    Some(last) => format!("{file} to {} are whole", last.display()),
-                    None => format!("{file} is whole"),
-                };
-                format!("{whole}: {keys} keys of {bytes} bytes and {leases} leases at revision {revision}\n")
-            }
-            OutputFormat::Text => {
-                let place = arguments.store.place();
-                format!("restored {keys} keys and {leases} leases at revision {revision} to {place}\n")
-            }
-        }),
+        Ok((checked, revision)) => console::report(&said(arguments, &checked, revision)),
         Err(failure) => console::complain(&failure),
     }
 }
 
-async fn restore(arguments: &RestoreArguments) -> Result<(Totals, Revision), RestoreFailure> {
+fn said(arguments: &RestoreArguments, checked: &Checked, revision: Revision) -> String {
+    let Checked { totals: Totals { keys, leases, bytes, .. }, ending, .. } = checked;
+    let told = match arguments.output {
+        OutputFormat::Json => {
+            let (restored, revision) = (!arguments.dry_run, revision.get());
+            let to = restored.then(|| arguments.store.place());
+            let said = json!({
+                "restored": restored, "to": to, "keys": keys, "leases": leases, "bytes": bytes, "revision": revision,
+                "keys_of_ended_leases": ending
+            });
+            return format!("{said}\n");
+        }
+        OutputFormat::Text if arguments.dry_run => {
+            let file = arguments.file.display();
+            let whole = match arguments.next.last() {
+                Some(last) => format!("{file} to {} are whole", last.display()),
+                None => format!("{file} is whole"),
+            };
+            format!("{whole}: {keys} keys of {bytes} bytes and {leases} leases at revision {revision}\n")
+        }
+        OutputFormat::Text => {
+            let place = arguments.store.place();
+            format!("restored {keys} keys and {leases} leases at revision {revision} to {place}\n")
+        }
+    };
+    match ending {
+        0 => told,
+        _ => format!(
+            "{told}{ending} of the keys hang on leases that had ended: they go as soon as a server runs\n"
+        ),
+    }
+}
+
+async fn restore(arguments: &RestoreArguments) -> Result<(Checked, Revision), RestoreFailure> {
     if !arguments.dry_run {
         arguments.store.check_free()?;
     }
     let files = || Files::open(&arguments.file, &arguments.next);
-    let (head, totals) = check(files()?)?;
+    let checked = check(files()?)?;
+    let of_backup = Revision::new(checked.head.revision);
     if arguments.dry_run {
-        return Ok((totals, Revision::new(head.revision)));
+        return Ok((checked, of_backup));
     }
-    let revision = Revision::new(head.revision).bumped(arguments.bump_revision);
+    let revision = of_backup.bumped(arguments.bump_revision);
     let revision = revision.ok_or(RestoreFailure::Revision(arguments.bump_revision))?;
     let mut files = files()?;
     let place = arguments.store.place();
     let founding = arguments.store.found(&arguments.splits).await?;
     let loaded = match founding.import().await {
         Ok(mut import) => {
-            let bar = Bar::of_keys(totals.keys);
+            let bar = Bar::of_keys(checked.totals.keys);
             bar.phase("restoring");
             let loaded = async {
+                let mut leases = HashSet::new();
                 while let Some(record) = files.next_record()? {
-                    load(&mut import, record)
+                    load(&mut import, &mut leases, record)
                         .await
                         .map_err(|source| RestoreFailure::Import { place: place.clone(), source })?;
                     bar.add(1);
@@ -171,33 +185,53 @@ async fn restore(arguments: &RestoreArguments) -> Result<(Totals, Revision), Res
         Err(source) => Err(RestoreFailure::Import { place, source }),
     };
     founding.engine.close().await;
-    loaded.map(|()| (totals, revision))
+    loaded.map(|()| (checked, revision))
 }
 
-async fn load(import: &mut Import, record: Record) -> Result<(), ImportFailure> {
+/// `leases` are those that were loaded before.
+async fn load(
+    import: &mut Import,
+    leases: &mut HashSet<LeaseId>,
+    record: Record,
+) -> Result<(), ImportFailure> {
     match record {
-        Record::Lease(lease, ttl_secs) => import.lease(lease, ttl_secs).await,
-        Record::Key(key, meta, value) => import.live(&key, &meta, &value).await,
+        Record::Lease(lease, ttl_secs) => {
+            leases.insert(lease);
+            import.lease(lease, ttl_secs).await
+        }
+        Record::Key(key, meta, value) => {
+            // One that is not in the backup has ended while that began.
+            if !meta.lease.is_none() && leases.insert(meta.lease) {
+                import.lease(meta.lease, LeaseRecord::ENDED_TTL_SECS).await?;
+            }
+            import.live(&key, &meta, &value).await
+        }
     }
 }
 
-/// Reads backups to their end: what the last one is of, and what it holds.
-fn check(mut files: Files) -> Result<(Head, Totals), RestoreFailure> {
+/// What the last of some backups is of, and what it holds.
+struct Checked {
+    head: Head,
+    totals: Totals,
+    /// So many keys hang on leases that are not in it.
+    ending: u64,
+}
+
+/// Reads backups to their end.
+fn check(mut files: Files) -> Result<Checked, RestoreFailure> {
     let bar = Bar::over(Some(files.len()?));
     bar.phase("checking the backup");
-    let mut leases = std::collections::HashSet::<LeaseId>::new();
-    let mut done = 0;
+    let (mut leases, mut ending, mut done) = (HashSet::new(), 0, 0);
     while let Some(record) = files.next_record()? {
         match record {
             Record::Lease(lease, _) => drop(leases.insert(lease)),
-            Record::Key(_, meta, _) if !meta.lease.is_none() && !leases.contains(&meta.lease) => {
-                return Err(RestoreFailure::Lease);
+            Record::Key(_, meta, _) => {
+                ending += u64::from(!meta.lease.is_none() && !leases.contains(&meta.lease))
             }
-            Record::Key(..) => {}
         }
         let read = files.chain().read_len();
         bar.add(read - done);
         done = read;
     }
-    Ok((files.chain().head().clone(), files.chain().totals()))
+    Ok(Checked { head: files.chain().head().clone(), totals: files.chain().totals(), ending })
 }

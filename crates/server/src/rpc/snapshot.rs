@@ -4,7 +4,7 @@
 //! needed here, and a client that reads slowly holds some MiB. The versions that are still to be sent are kept from
 //! being reclaimed meanwhile, so who takes nothing for a while is cut off.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use ::snapshot::{Catalogue, Facts, Member, Pieces, STORAGE_VERSION, Versions, Wr
 use base::TaskKind;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use model::{KeyRange, LeaseId, ReadRevision, Revision};
+use layout::system::LeaseRecord;
+use model::{KeyRange, ReadRevision, Revision};
 use partition::{ReadFailure, View};
 use proto::etcdserverpb::SnapshotResponse;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -31,7 +32,7 @@ const SNAPSHOT_STALL_TIME_MAX: Duration = Duration::from_secs(60);
 const KEYS_PER_LOOK: usize = 2048;
 /// A piece of the file has so many bytes, as in etcd.
 const PIECE_BYTES: usize = 32 << 10;
-/// A compaction, or a lease that comes and goes, can get in the way of the beginning of a snapshot, but not this often.
+/// A compaction can get in the way of the beginning of a snapshot, but not this often.
 const TRIES_MAX: usize = 8;
 
 type Piece = Result<SnapshotResponse, Status>;
@@ -93,38 +94,31 @@ struct Begun {
 }
 
 async fn begin(backend: &Backend) -> Result<Begun, Status> {
-    let mut last = ReadFailure::Unavailable("leases come and go too fast for a snapshot".to_owned());
-    for _ in 0..TRIES_MAX {
+    for _ in 1..TRIES_MAX {
         match try_begin(backend).await {
-            Ok(Some(begun)) => return Ok(begun),
-            Ok(None) => {}
             // The revision was compacted before what it deleted was read: there is a newer one.
-            Err(failure @ ReadFailure::Compacted(_)) => last = failure,
-            Err(failure) => return Err(failure::read(failure)),
+            Err(ReadFailure::Compacted(_)) => {}
+            begun => return begun.map_err(failure::read),
         }
     }
-    Err(failure::read(last))
+    try_begin(backend).await.map_err(failure::read)
 }
 
-/// `None` when a lease that a key hangs on cannot be told: it was granted and revoked while this looked.
-async fn try_begin(backend: &Backend) -> Result<Option<Begun>, ReadFailure> {
+async fn try_begin(backend: &Backend) -> Result<Begun, ReadFailure> {
     let store = &backend.store;
-    // Leases have no revision. One that a key hangs on was there at the view's: it is in one of these two lists, unless
-    // it came after the first and went before the second.
-    let mut leases = store.system.leases();
     let view = store.keys.view(ReadRevision::Latest).await?;
-    leases.extend(store.system.leases());
-    leases.sort_unstable_by_key(|(lease, _)| *lease);
-    leases.dedup_by_key(|(lease, _)| *lease);
-    let known: HashSet<LeaseId> = leases.iter().map(|(lease, _)| *lease).collect();
+    // Leases have no revision. One that a key hangs on was there at the view's: it is in this list, or has ended since.
+    let listed = store.system.leases().into_iter();
+    let mut leases: BTreeMap<_, _> =
+        listed.map(|(lease, record)| (lease, record.copied_ttl_secs())).collect();
 
     let mut catalogue = deleted_at(backend, view.revision()).await?;
     let mut rest = Some(KeyRange::all());
     while let Some(range) = rest {
         let page = view.facts(&range, KEYS_PER_LOOK).await?;
         for (key, meta) in &page.keys {
-            if !meta.lease.is_none() && !known.contains(&meta.lease) {
-                return Ok(None);
+            if !meta.lease.is_none() {
+                leases.entry(meta.lease).or_insert(LeaseRecord::ENDED_TTL_SECS);
             }
             catalogue.add(key, meta);
         }
@@ -133,7 +127,7 @@ async fn try_begin(backend: &Backend) -> Result<Option<Begun>, ReadFailure> {
     }
     let facts = Facts {
         revision: view.revision(),
-        leases: leases.into_iter().map(|(lease, record)| (lease, record.copied_ttl_secs())).collect(),
+        leases: leases.into_iter().collect(),
         member: Member {
             id: backend.config.member_id,
             name: backend.config.name.clone(),
@@ -141,7 +135,7 @@ async fn try_begin(backend: &Backend) -> Result<Option<Begun>, ReadFailure> {
         },
         term: backend.store.term().max(1),
     };
-    Ok(Some(Begun { view, facts, catalogue }))
+    Ok(Begun { view, facts, catalogue })
 }
 
 /// What `revision`, the newest, deleted: who watches from it on is told of that.

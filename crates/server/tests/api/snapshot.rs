@@ -75,6 +75,35 @@ async fn a_snapshot_holds_each_live_key_its_leases_and_what_the_newest_revision_
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn every_key_has_its_lease_while_leases_come_and_go() {
+    let server = TestServer::start().await;
+    let locking = |id: i64| {
+        let server = &server;
+        async move {
+            loop {
+                server.lease().lease_grant(LeaseGrantRequest { id, ttl: 3600 }).await.unwrap();
+                server.try_put(PutRequest { lease: id, ..put_of(&id.to_string(), "") }).await.unwrap();
+                server.lease().lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+            }
+        }
+    };
+    let saving = async {
+        for _ in 0..200 {
+            let snapshot = open(&file(begin(&server).await.unwrap()).await.unwrap());
+            let leases = snapshot.leases().unwrap();
+            for (key, ..) in listed(&snapshot).into_iter().filter(|(.., version)| version.is_some()) {
+                assert!(leases.iter().any(|(lease, _)| lease.0.to_string() == key), "{key}: {leases:?}");
+            }
+        }
+    };
+    tokio::select! {
+        _ = futures_util::future::join_all((1..=16).map(locking)) => {}
+        () = saving => {}
+    }
+    server.stop().await;
+}
+
 #[tokio::test]
 async fn a_lease_that_is_being_revoked_does_not_get_its_time_again() {
     let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));

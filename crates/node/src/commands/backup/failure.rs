@@ -31,8 +31,6 @@ pub(crate) enum BackupFailure {
     Silent(u64),
     #[error("the server ended the list of keys early")]
     Early,
-    #[error("a key hangs on the lease {lease:x}, which came and went while the backup began: back up again")]
-    Lease { lease: i64 },
     #[error("{} exists already, and a backup overwrites nothing: choose another name", .0.display())]
     Exists(PathBuf),
     #[error(
@@ -121,7 +119,6 @@ impl BackupFailure {
             | BackupFailure::Silent(_)
             | BackupFailure::Early
             | BackupFailure::File { .. }
-            | BackupFailure::Lease { .. }
             | BackupFailure::Refused(_)
             | BackupFailure::Since { .. }) => {
                 // There is nothing to go on with, or it would come to the same end.

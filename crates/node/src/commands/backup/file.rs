@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use backup::{Entry, Head, ReadError, Reader, Record, Since, WriteError, Writer};
+use backup::{Head, ReadError, Reader, Since, WriteError, Writer};
 use proto::mvccpb::KeyValue;
 
 use super::failure::BackupFailure;
@@ -22,8 +22,6 @@ pub(super) struct Target {
 /// A backup that is under way.
 pub(super) struct Begun {
     pub(super) head: Head,
-    /// The leases in it, with their times to live.
-    pub(super) leases: HashMap<i64, i64>,
     pub(super) writer: Writer<File>,
     pub(super) keys: u64,
 }
@@ -31,9 +29,6 @@ pub(super) struct Begun {
 impl Begun {
     /// Adds a key as it was sent.
     pub(super) fn key(&mut self, key_value: &KeyValue, target: &Target) -> Result<(), BackupFailure> {
-        if key_value.lease != 0 && !self.leases.contains_key(&key_value.lease) {
-            return Err(BackupFailure::Lease { lease: key_value.lease });
-        }
         self.writer.key(key_value).map_err(|error| target.write_failure(error))
     }
 }
@@ -81,7 +76,7 @@ impl Target {
     }
 
     /// Begins the file with the leases.
-    pub(super) fn begin(&self, head: Head, leases: HashMap<i64, i64>) -> Result<Begun, BackupFailure> {
+    pub(super) fn begin(&self, head: Head, leases: &HashMap<i64, i64>) -> Result<Begun, BackupFailure> {
         self.revision.set(head.revision);
         let file = self.file.create()?;
         let write = || {
@@ -95,7 +90,7 @@ impl Target {
             Ok(writer)
         };
         let writer = write().map_err(|error| self.write_failure(error).left(self))?;
-        Ok(Begun { head, leases, writer, keys: 0 })
+        Ok(Begun { head, writer, keys: 0 })
     }
 
     /// Goes on with what is there, if it was begun in the same way: its whole blocks are checked, and what is behind them is cut
@@ -111,12 +106,8 @@ impl Target {
             let begun = begun.unwrap_or_else(|| "without --since".to_owned());
             return Err(BackupFailure::BegunOtherwise { partial: self.partial(), begun });
         }
-        let mut leases = HashMap::new();
         loop {
             match reader.next_entry() {
-                Ok(Some(Entry::Whole(Record::Lease(lease, ttl_secs)))) => {
-                    leases.insert(lease.0, ttl_secs);
-                }
                 Ok(Some(_)) => {}
                 // The last block may be torn. One that is damaged further up ends what is believed, too.
                 Ok(None) | Err(ReadError::CutOff { .. } | ReadError::Damaged { .. }) => break,
@@ -134,7 +125,7 @@ impl Target {
             .and_then(|()| file.seek(SeekFrom::Start(left.len)))
             .map_err(|e| self.failure(e))?;
         let writer = Writer::resume(file, &head, &left);
-        Ok(Begun { head, leases, writer, keys: left.totals.keys })
+        Ok(Begun { head, writer, keys: left.totals.keys })
     }
 
     fn not_resumed(&self, error: ReadError) -> BackupFailure {
