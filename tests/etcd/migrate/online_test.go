@@ -449,6 +449,27 @@ func TestACompactedEtcdMoves(t *testing.T) {
 	}
 }
 
+// etcd before 3.4.34 and 3.5.16 forgets such a deletion, and takes a watch from its revision on all the same: it is these that ETCD_BIN
+// has to name for the fault to show.
+func TestADeletionAtTheCompactedRevisionIsNotMissed(t *testing.T) {
+	t.Parallel()
+	etcd := connect(t, harness.StartEtcd(t))
+	etcd.put("gone", "1", 0)
+	dir := filepath.Join(t.TempDir(), "moved")
+	move := startMove(t, etcd.store, dir)
+	move.next()
+	if code := move.end(syscall.SIGTERM); code != 0 {
+		t.Fatalf("exit code %d: %s", code, move.stderr)
+	}
+	compact := &pb.CompactionRequest{Revision: etcd.txn(deleteOp("gone")), Physical: true}
+	if _, err := etcd.kv.Compact(etcd.ctx, compact); err != nil {
+		t.Fatal(err)
+	}
+	etcd.put("later", "1", 0)
+	was := etcd.state()
+	mustEqual(t, "in Orlop", startSwitched(t, dir, switched(t, etcd.store, dir), was).state(), was)
+}
+
 // What the newest revision replaced is not to be had then: of an Orlop that was compacted, or imported.
 func TestAnOrlopWhoseNewestRevisionIsCompactedMoves(t *testing.T) {
 	t.Parallel()

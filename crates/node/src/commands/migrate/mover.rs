@@ -290,7 +290,7 @@ impl<'a> Mover<'a> {
             let now = self.ask().await?.revision;
             self.migration.start(now).await.map_err(MigrateFailure::of_target(self.place))?;
         }
-        self.stop.or(self.source.watch(self.migration.state().watched.next(), false)).await
+        self.stop.or(self.source.watch_behind(self.migration.state().watched, false)).await
     }
 
     async fn copy_page(&mut self, start: &[u8]) -> Result<(), MigrateFailure> {

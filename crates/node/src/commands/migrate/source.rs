@@ -222,6 +222,16 @@ impl Source {
         in_time(async { Ok(Watch::open(&mut self.watches, from, previous).await) }).await?
     }
 
+    /// A watch of all keys behind a revision. It is not begun at the next one: where just that is compacted, an older etcd takes the watch,
+    /// and has forgotten what the revision deleted (etcd#18089).
+    pub(super) async fn watch_behind(
+        &mut self,
+        known: Revision,
+        previous: bool,
+    ) -> Result<Watch, MigrateFailure> {
+        Ok(self.watch(known, previous).await?.behind(known))
+    }
+
     /// Whether somebody has raised the alarm that a full disk raises.
     pub(super) async fn is_fenced(&mut self) -> Result<bool, MigrateFailure> {
         Ok(!self.alarms().await?.is_empty())

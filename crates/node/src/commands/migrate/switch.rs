@@ -260,7 +260,7 @@ async fn follow_deletions(mover: &mut Mover<'_>, equal: &mut Equal) -> Result<bo
     if now == equal.revision {
         return Ok(true);
     }
-    let mut watch = mover.stop.or(mover.source.watch(equal.revision.next(), true)).await?;
+    let mut watch = mover.stop.or(mover.source.watch_behind(equal.revision, true)).await?;
     while equal.revision < now {
         let (known, through) = match mover.stop.or(watch.next()).await? {
             Told::Changes(known, through) => (known, through),

@@ -43,6 +43,8 @@ pub(super) struct Known {
 pub(super) struct Watch {
     requests: mpsc::Sender<WatchRequest>,
     responses: Streaming<WatchResponse>,
+    /// [`Watch::next`] tells nothing of this revision and those before.
+    behind: Revision,
 }
 
 impl Watch {
@@ -65,7 +67,12 @@ impl Watch {
         let gone = || MigrateFailure::Early;
         requests.send(first).await.map_err(|_| gone())?;
         let responses = watches.watch(ReceiverStream::new(sent)).await?.into_inner();
-        Ok(Watch { requests, responses })
+        Ok(Watch { requests, responses, behind: Revision::NONE })
+    }
+
+    /// Has it pass over the changes through this revision.
+    pub(super) fn behind(self, revision: Revision) -> Watch {
+        Watch { behind: revision, ..self }
     }
 
     /// The next that it tells. Cancel-safe.
@@ -75,7 +82,8 @@ impl Watch {
             return cancelled(&response);
         }
         let is_cut = response.fragment;
-        let known = known(response)?;
+        let mut known = known(response)?;
+        known.retain(|known| known.arrival.revision() > self.behind);
         let Some(last) = known.last().map(|last| last.arrival.revision()) else { return Ok(Told::Nothing) };
         // More of the last revision is to come.
         let through = if is_cut { last.previous() } else { last };
