@@ -2,6 +2,9 @@ package robustness
 
 import (
 	"fmt"
+	"path"
+	"reflect"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -20,6 +23,7 @@ func inTurn(faults ...func(*run)) func(*run) bool {
 			r.random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 		}
 		r.pause(r.between(300*time.Millisecond, time.Second))
+		r.Logf("%s: %s", time.Now().UTC().Format(time.RFC3339Nano), path.Base(runtime.FuncForPC(reflect.ValueOf(faults[turn]).Pointer()).Name()))
 		faults[turn](r)
 		r.fleet.awaitSpread()
 		return true
@@ -230,20 +234,32 @@ func moveRegions(r *run) {
 	r.pause(r.between(300*time.Millisecond, time.Second))
 }
 
-// splitAndMove splits a partition, and gives one to another server.
+// splitAndMove splits a partition, and gives one to another server. What struck before may not be over: a call to TiKV that was set
+// to hang costs the leader its lease whenever it comes, and that server is away for a moment afterwards.
 func splitAndMove(r *run) {
-	endpoints := strings.Join(r.fleet.Endpoints(), ",")
 	key := fmt.Sprintf("key%d%d", r.random.Intn(10), r.strikes)
-	r.orlop("partition", "split", "--endpoints", endpoints, key)
+	r.insist("split", key)
 	r.fleet.partitions++
 	name := r.one(r.fleet.members).name
-	r.orlop("partition", "move", "--endpoints", endpoints, strconv.Itoa(1+r.random.Intn(r.fleet.partitions)), name)
+	r.insist("move", strconv.Itoa(1+r.random.Intn(r.fleet.partitions)), name)
 }
 
-// orlop runs a command to its end, which must be a good one.
-func (r *run) orlop(arguments ...string) {
+// insist runs `orlop partition` until it is done. It may fail only as it does while the leader changes.
+func (r *run) insist(arguments ...string) {
 	r.Helper()
-	if done := harness.Run(r.T, "", r.fleet.orlop, arguments...); done.ExitCode != 0 {
-		r.Fatalf("orlop %s: %s", strings.Join(arguments, " "), done.Output())
-	}
+	arguments = append([]string{"partition"}, append(arguments, "--endpoints", strings.Join(r.fleet.Endpoints(), ","))...)
+	command, mayBeDone := "orlop "+strings.Join(arguments, " "), false
+	harness.Eventually(r.T, command+" is done", func() bool {
+		done := harness.Run(r.T, "", r.fleet.orlop, arguments...)
+		switch said := done.Output(); {
+		case done.ExitCode == 0, mayBeDone && strings.Contains(said, "already"):
+			return true
+		case strings.Contains(said, "whether it was done all the same"):
+			mayBeDone = true
+		case !strings.Contains(said, "no server that can own partitions is called"):
+			r.Fatalf("%s: %s", command, said)
+		}
+		r.Logf("%s: %s", command, done.Output())
+		return false
+	})
 }

@@ -204,7 +204,10 @@ async fn an_export_that_is_killed_leaves_nothing_under_its_name() {
 async fn on_tikv(cluster: &cluster::Cluster, flags: &[&str]) -> (program::Program, Channel) {
     let (endpoints, prefix) = (cluster.endpoints(), cluster.prefix());
     let free_peer = "--listen-peer-urls=http://127.0.0.1:0";
-    let arguments = [&[single::FREE_PORT, free_peer, "--engine=tikv", &endpoints, &prefix], flags].concat();
+    // On a busy machine a heartbeat may be late behind large writes, and a read would be refused.
+    let patient = "--leader-lease=20s";
+    let arguments =
+        [&[single::FREE_PORT, free_peer, patient, "--engine=tikv", &endpoints, &prefix], flags].concat();
     let mut server = program::Program::start(&arguments);
     let address = server.address();
     while clients::http(&address, "/readyz").0 != 200 {

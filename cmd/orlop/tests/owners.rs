@@ -356,6 +356,20 @@ async fn keys_of_a_lease_go_with_it_wherever_they_are_owned() {
     owns(&members.iter().collect::<Vec<_>>(), &[2, 2, 2]).await;
 }
 
+/// What all writers of a key have written: those at a server that was away may have had no time.
+async fn by_key(
+    tasks: impl IntoIterator<Item = tokio::task::JoinHandle<(&'static str, Written)>>,
+) -> Vec<(&'static str, Written)> {
+    let mut written: HashMap<&'static str, Written> = HashMap::new();
+    for task in tasks {
+        let (key, more) = task.await.unwrap();
+        let of_key = written.entry(key).or_default();
+        of_key.acknowledged.extend(more.acknowledged);
+        of_key.unknown.extend(more.unknown);
+    }
+    written.into_iter().collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_dies_is_replaced_and_nothing_is_lost() {
     let cluster = Cluster::start();
@@ -383,8 +397,7 @@ async fn an_owner_that_dies_is_replaced_and_nothing_is_lost() {
     owns(&[&leader, &owner, &other], &[2, 2, 2]).await;
     stop.store(true, Ordering::SeqCst);
     tasks.extend(its_own);
-    let written = futures_util::future::join_all(tasks).await;
-    check(&channel, start, written.into_iter().map(Result::unwrap).collect()).await;
+    check(&channel, start, by_key(tasks).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -510,14 +523,7 @@ async fn an_owner_that_is_cut_off_from_the_leader_loses_its_partitions_though_bo
         }
     }
     stop.store(true, Ordering::SeqCst);
-    let mut written: HashMap<&'static str, Written> = HashMap::new();
-    for task in tasks {
-        let (key, more) = task.await.unwrap();
-        let of_key = written.entry(key).or_default();
-        of_key.acknowledged.extend(more.acknowledged);
-        of_key.unknown.extend(more.unknown);
-    }
-    check(&here, start, written.into_iter().collect()).await;
+    check(&here, start, by_key(tasks).await).await;
     // And a watch at the one that was cut off has brought the same.
     let seen = all_events(&mut watch_there).await;
     let told = all_events(&mut watch_range(&here, "/", "0", start).await).await;

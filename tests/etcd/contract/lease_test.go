@@ -233,6 +233,8 @@ func TestAnExpiredLeaseDeletesItsKeysWithEvents(t *testing.T) {
 	}
 	p.rng.ok(everything())
 	p.put.fails(leasedPut("b", 1), rpctypes.ErrGRPCLeaseNotFound)
+	// In Orlop the lease itself goes a commit after its keys.
+	harness.Eventually(t, "the lease is gone", func() bool { return p.orlop.ttlOf(t, 1).TTL == -1 })
 	p.sameTTL(1)
 }
 

@@ -56,7 +56,8 @@ func TestPitfall17LeasesAreExactAtTheirEdges(t *testing.T) {
 			s.grant(1, 1)
 			harness.Eventually(s.t, "the lease expires", func() bool {
 				response, err := s.Lease.LeaseTimeToLive(s.context(), &pb.LeaseTimeToLiveRequest{ID: 1})
-				return err == nil && response.TTL == -1
+				// etcd also says -1 of one that is a second overdue.
+				return err == nil && response.TTL == -1 && response.GrantedTTL == 0
 			})
 			_, err := s.KV.Put(s.context(), leased("k", 1))
 			s.fails(err, rpctypes.ErrGRPCLeaseNotFound)

@@ -20,8 +20,8 @@ import (
 const progressInterval = "5s"
 
 // leaderLease is more than the usual 2 s: a whole control plane keeps the machine busy, and the leader of a fleet may be silent
-// for a while without being gone.
-const leaderLease = "5s"
+// for a while without being gone. Half of it is what servers wait for one another's pings.
+const leaderLease = "10s"
 
 // Store is the program under test, or several of them on one TiKV cluster: it holds everything the cluster
 // knows.

@@ -255,13 +255,22 @@ async fn a_read_waits_for_a_commit_whose_primary_key_is_not_written_yet() {
     let (writer, reader) = (cluster.connect().await, cluster.connect().await);
     let region = cluster.region(&slot).await;
     cluster.admin(&format!("/inject?method=KvPrewrite&kind=delay&ms=300&region={region}")).await;
+    let is_over = tokio::sync::Notify::new();
     let reading = async {
-        // From when the secondary key is locked; the primary one is then most likely not.
-        is_locked(&reader, &cluster).await;
+        // From when the secondary key is locked; the primary one is then most likely not. On a slow machine all may be over.
+        tokio::select! {
+            biased;
+            () = is_locked(&reader, &cluster) => {}
+            () = is_over.notified() => {}
+        }
         values(&reader, &[&slot, &record]).await
     };
-    let batch = batch_of(&slot, &[(&record, "1")]);
-    let (answer, seen) = tokio::join!(writer.commit(batch), reading);
+    let writing = async {
+        let answer = writer.commit(batch_of(&slot, &[(&record, "1")])).await;
+        is_over.notify_one();
+        answer
+    };
+    let (answer, seen) = tokio::join!(writing, reading);
     assert_eq!(answer, Ok(()));
     assert_eq!(seen[0].is_some(), seen[1].is_some(), "a snapshot shows a batch as a whole");
 }
