@@ -121,8 +121,13 @@ where
             if due > shared.began + shared.pace.time {
                 return Ok(());
             }
-            SystemClock.sleep_until(due).await;
-            began = due;
+            // Who is late counts from when it was due. Who sleeps is woken up to a millisecond late, which is not the server's doing.
+            began = if began < due {
+                SystemClock.sleep_until(due).await;
+                SystemClock.now()
+            } else {
+                due
+            };
         }
         if began - shared.began >= shared.pace.time {
             return Ok(());

@@ -1,4 +1,4 @@
-//! What the documents show of the run in `results/default.json`: its tables and plots are made here, and a test fails where one differs.
+//! What the documents show of the runs in `results/default.json` and `results/again.json`: their tables and plots are made here, and a test fails where one differs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -58,8 +58,17 @@ fn path(in_project: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(in_project)
 }
 
+/// The whole run, with the rows that were measured again in the place of its own: each with all its systems and rounds.
 fn kept() -> Results {
-    Results::read(&path("benches/results/default.json")).unwrap()
+    let [mut whole, again] =
+        ["default", "again"].map(|run| Results::read(&path(&format!("benches/results/{run}.json"))).unwrap());
+    for anew in again.measurements {
+        let is_it =
+            |it: &&mut Measurement| (&it.row, &it.system, it.round) == (&anew.row, &anew.system, anew.round);
+        let old = whole.measurements.iter_mut().find(is_it).unwrap();
+        *old = anew;
+    }
+    whole
 }
 
 /// Writes anew each file that has another text than this, and fails then.
@@ -80,7 +89,7 @@ fn have<const N: usize>(files: [(&str, String); N]) {
 /// The page with these tables: each stands behind a comment with its name, up to the next empty line.
 fn with_tables(file: &str, tables: &[(&str, String)]) -> String {
     tables.iter().fold(fs::read_to_string(path(file)).unwrap(), |page, (name, table)| {
-        let mark = format!("<!-- {name}: made of benches/results/default.json by a test -->\n\n");
+        let mark = format!("<!-- {name}: made of benches/results by a test -->\n\n");
         let (before, rest) = page.split_once(&mark).unwrap_or_else(|| panic!("{file} lacks {mark}"));
         format!("{before}{mark}{table}\n{}", rest.split_once("\n\n").unwrap().1)
     })
@@ -172,7 +181,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
         ("sizes", run.by_size()),
     ];
-    let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench has printed it: medians, with the least and the most.\n";
+    let all = "# All rows of the bench\n\nThe runs that [performance](performance.md) tells of, as the bench prints them: medians, with the least and the most.\n";
     have([
         ("README.md", with_tables("README.md", &[("speed", run.for_readme())])),
         ("docs/why.md", with_tables("docs/why.md", &[("speed", run.for_why())])),

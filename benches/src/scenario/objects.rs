@@ -26,6 +26,7 @@ pub(super) struct Objects {
     revisions: RefCell<Vec<i64>>,
     /// The first number that nobody has taken.
     next: Cell<u64>,
+    updates: Cell<u64>,
 }
 
 impl Objects {
@@ -49,6 +50,11 @@ impl Objects {
 
     pub(super) fn len(&self) -> u64 {
         self.revisions.borrow().len() as u64
+    }
+
+    /// How many updates of them were answered.
+    pub(super) fn updates(&self) -> u64 {
+        self.updates.get()
     }
 
     fn revision(&self, number: u64) -> i64 {
@@ -108,6 +114,7 @@ impl Objects {
         let request = requests::update(self.key(number), self.value.clone(), self.revision(number));
         let revision = Self::txn(turn, request).await?;
         self.set(number, revision);
+        self.updates.set(self.updates.get() + 1);
         Ok(Some(revision))
     }
 
@@ -314,6 +321,10 @@ pub(super) async fn phases(stage: &mut Stage<'_>, scenario: &Scenario, clients: 
 /// Lease objects of nodes, each updated in turn.
 pub(super) async fn node_leases(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     let leases = fill(stage, LEASES, stage.scale.node_leases, value_bytes).await?;
+    // A phase is too short for a turn of all of them: it begins the second one.
+    let written = stage.written()?;
+    update_each(stage, &leases).await?;
+    stage.rest(written).await?;
     let work = updating(stage, &leases, Pace::full(MANY, stage.scale.phase));
     stage.measure("node-lease/300c", work).await?;
     Ok(())

@@ -19,7 +19,7 @@ use super::Stage;
 use super::objects::{fill, updating, updating_until};
 use crate::connection::{Endpoint, Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
-use crate::requests::{OTHERS, PODS, watch};
+use crate::requests::{PODS, watch};
 
 pub(super) const ROWS: [&str; 7] = [
     "list/alone",
@@ -35,18 +35,16 @@ pub(super) const ROWS: [&str; 7] = [
 const PAGE_OBJECTS: i64 = 500;
 /// Clients that count or probe.
 const CALLERS: usize = 16;
-/// Updates a second while lists are taken, and the clients and objects for them.
+/// Updates a second of the pods while these are listed, and the clients for them.
 const UPDATES_PER_SEC: f64 = 2000.0;
 const UPDATE_CLIENTS: usize = 50;
-const UPDATED_OBJECTS: u64 = 5000;
 
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     if !stage.running.system.is_store() {
         return Ok(());
     }
     let pods = stage.scale.pods;
-    fill(stage, PODS, pods, value_bytes).await?;
-    let others = fill(stage, OTHERS, UPDATED_OBJECTS, 512).await?;
+    let objects = fill(stage, PODS, pods, value_bytes).await?;
     let phase = stage.scale.phase;
     let link = stage.link.clone();
     // No row is the first one to read them.
@@ -67,7 +65,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     let pace = Pace { clients: UPDATE_CLIENTS, time: phase, rate: Some(UPDATES_PER_SEC) };
     let row = "update-2000/alone";
     if stage.wants(row) {
-        stage.measure(row, updating(stage, &others, pace)).await?;
+        stage.measure(row, updating(stage, &objects, pace)).await?;
     }
     for (row, streamed) in [("list/updates", false), ("stream/updates", true)] {
         if !stage.wants(row) {
@@ -75,23 +73,24 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         }
         // The last list may end long after the phase.
         let (due, time) = (Rc::<Cell<Option<u64>>>::default(), stage.scale.scenario_time_max);
-        let updates = updating_until(stage, &others, Pace { time, ..pace }, due.clone());
+        let updates = updating_until(stage, &objects, Pace { time, ..pace }, due.clone());
         let lists = listing_apart(stage.running.endpoints.clone(), phase, streamed, pods);
-        let began = SystemClock.now();
-        // Those that are held up by then are still made: they are the slowest.
-        let lists = lists
-            .inspect(|_| due.set(Some(((SystemClock.now() - began).as_secs_f64() * UPDATES_PER_SEC) as u64)));
-        let updated = Cell::new((0.0, 0));
+        let (rate, p99_us) = (Cell::new(0.0), Cell::new(0));
         let both = async {
+            let (began, before) = (SystemClock.now(), objects.updates());
+            // Those that are held up by then are still made, as they are the slowest; for the rate they come too late.
+            let lists = lists.inspect(|_| {
+                let seconds = (SystemClock.now() - began).as_secs_f64();
+                due.set(Some((seconds * UPDATES_PER_SEC) as u64));
+                rate.set((objects.updates() - before) as f64 / seconds);
+            });
             let (lists, updates) = tokio::try_join!(lists, updates)?;
-            let rate = updates.ops as f64 / updates.elapsed.as_secs_f64();
-            updated.set((rate, updates.latency_us.value_at_quantile(0.99)));
+            p99_us.set(updates.latency_us.value_at_quantile(0.99));
             Ok(lists)
         };
         stage.measure(row, both).await?;
-        let (rate, p99_us) = updated.get();
-        stage.extra(row, "updates/s", rate);
-        stage.extra(row, "their p99 ms", p99_us as f64 / 1000.0);
+        stage.extra(row, "updates/s", rate.get());
+        stage.extra(row, "their p99 ms", p99_us.get() as f64 / 1000.0);
     }
     Ok(())
 }

@@ -5,9 +5,10 @@ use std::cell::Cell;
 use std::fs::File;
 use std::future::ready;
 use std::hint::black_box;
-use std::io::Write;
+use std::io::{Seek, Write};
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Batch, Engine};
@@ -93,7 +94,7 @@ async fn below_one_process(stage: &mut Stage<'_>, records: Rc<Records>) -> Resul
         let row = format!("raw/append-{objects}");
         if stage.wants(&row) {
             let path = dir.join("appended");
-            let file = Rc::new(sized_file(&path)?);
+            let file = Rc::new(sized_file(&path, if objects == 1 { time } else { Duration::ZERO })?);
             let records = records.clone();
             let operation = move |_: Turn| {
                 let (file, records) = (file.clone(), records.clone());
@@ -122,11 +123,20 @@ async fn below_one_process(stage: &mut Stage<'_>, records: Rc<Records>) -> Resul
     Ok(())
 }
 
-/// A file that has its size already, as a segment of the engine: no append then changes more than the data.
-fn sized_file(path: &Path) -> Result<File, Error> {
+/// A file that has its size already, as a segment of the engine, and zeros for `small_for` of small appends, as the engine writes
+/// ahead of those: an fsync over space that is only allocated also has to record that this is written now.
+fn sized_file(path: &Path, small_for: Duration) -> Result<File, Error> {
     const BYTES: u64 = 4 << 30;
-    let file = File::create(path)?;
+    /// For a second: some 25,000 fsyncs.
+    const ZEROS_BYTES: f64 = (32 << 20) as f64;
+    let mut file = File::create(path)?;
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, BYTES)?;
+    // Page by page: a larger piece would be one in the system's cache too, and be written whole by each fsync.
+    let page = [0; 4096];
+    for _ in 0..BYTES.min((small_for.as_secs_f64() * ZEROS_BYTES) as u64) / page.len() as u64 {
+        file.write_all(&page)?;
+    }
+    file.rewind()?;
     file.sync_all()?;
     Ok(file)
 }

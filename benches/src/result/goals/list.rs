@@ -125,10 +125,11 @@ pub(super) const GOALS: &[Goal] = &[
         number: |round| round.times("etcd", |it| extra(it, "RSS MiB when filled")),
     },
     Goal {
-        what: "resident memory after a start, × etcd's",
+        what: "resident memory after a start, without mapped files, × etcd's",
         bound: AtMost(0.5),
         is_for: |it| is_of(it, &["start/"]),
-        number: |round| round.times("etcd", |it| it.rss_mib),
+        // What etcd has mapped, Orlop has in the system's cache, where it would not count.
+        number: |round| round.times("etcd", |it| extra(it, "RSS MiB, without files")),
     },
     Goal {
         what: "disk, × keys and values",
