@@ -115,6 +115,11 @@ impl Backend {
         self.header(self.store.keys.revision())
     }
 
+    /// Fails unless this server still leads: what one that was replaced knows is of the past.
+    pub(crate) async fn confirm(&self) -> Result<(), Status> {
+        self.store.system.confirm().await.map_err(|error| crate::failure::read(error.into()))
+    }
+
     /// Runs a change until it is done or the request has taken too long; it may still happen then.
     pub(crate) async fn within_timeout<T>(
         &self,

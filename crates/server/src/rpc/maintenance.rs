@@ -69,7 +69,7 @@ impl MaintenanceService {
     async fn carry_out(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, Status> {
         let system = &self.0.store.system;
         // Who lists alarms, or finds none to clear, writes nothing that would show another leader.
-        system.confirm().await.map_err(|error| failure::read(error.into()))?;
+        self.0.confirm().await?;
         let own = self.0.config.member_id;
         let member = |alarm: Alarm| AlarmMember { member_id: own, alarm: alarm as i32 };
         // An alarm belongs to the member that raised it. In a fleet it is listed as the leader's, who may be another one by now.

@@ -15,7 +15,6 @@ use tonic::{Code, Request, Response, Status};
 use tracing::info;
 
 use crate::backend::Backend;
-use crate::failure;
 
 /// A partition that is moved has to be at its new owner within this time: twice what a change of hands may take.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(12);
@@ -98,11 +97,6 @@ impl PartitionsService {
         }
     }
 
-    /// What a leader that was replaced knows of partitions is of the past.
-    async fn confirm(&self) -> Result<(), Status> {
-        self.0.store.system.confirm().await.map_err(|error| failure::read(error.into()))
-    }
-
     /// The server of this name, if it can own partitions within [`JOIN_TIME_MAX`].
     async fn awaited_member(&self, name: &str) -> Result<Incarnation, Status> {
         let clock = &self.0.clock;
@@ -114,7 +108,7 @@ impl PartitionsService {
                 return member;
             }
             if clock.now() >= late {
-                return self.confirm().await.and(member);
+                return self.0.confirm().await.and(member);
             }
             clock.sleep_until(clock.now() + LOOK_EVERY).await;
         }
@@ -159,7 +153,7 @@ fn status_of(failure: SplitFailure) -> Status {
 impl Partitions for PartitionsService {
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
         self.0.access(request.extensions()).administer()?;
-        self.confirm().await?;
+        self.0.confirm().await?;
         let revision = self.0.store.keys.revision().get();
         Ok(Response::new(ListResponse { revision, partitions: self.list_now() }))
     }
@@ -176,7 +170,7 @@ impl Partitions for PartitionsService {
     async fn r#move(&self, request: Request<MoveRequest>) -> Result<Response<MoveResponse>, Status> {
         self.0.access(request.extensions()).administer()?;
         let MoveRequest { partition, server } = request.into_inner();
-        self.confirm().await?;
+        self.0.confirm().await?;
         let place = PartitionId(partition).place();
         if partition == 0 || place >= self.0.store.keys.partition_count() {
             return Err(Status::not_found(format!("there is no partition {partition}")));

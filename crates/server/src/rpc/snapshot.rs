@@ -47,7 +47,7 @@ enum Told {
 /// A snapshot of the newest revision, in pieces. Only the server that leads knows every lease, and only what it holds is
 /// not reclaimed: the others forward the call.
 pub(crate) async fn pieces(backend: Arc<Backend>) -> Result<BoxStream<'static, Piece>, Status> {
-    backend.store.system.confirm().await.map_err(|error| failure::read(error.into()))?;
+    backend.confirm().await?;
     let permit = backend.snapshots.clone().try_acquire_owned().map_err(|_| {
         Status::resource_exhausted(format!(
             "{SNAPSHOTS_MAX} snapshots are being taken already, which is the most: try again when one is done"
