@@ -1,6 +1,6 @@
 //! What a backup asks a server for.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use backup::Head;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -85,8 +85,8 @@ impl Source {
     }
 
     /// All leases that live, with the time that they were granted.
-    pub(super) async fn leases(&mut self) -> Result<HashMap<i64, i64>, BackupFailure> {
-        Ok(ask::leases(&self.leases).await?.into_iter().collect())
+    pub(super) async fn leases(&mut self) -> Result<BTreeMap<i64, i64>, BackupFailure> {
+        Ok(ask::leases(&self.leases).await?)
     }
 
     /// Copies the keys behind the last one that is there, as they were at the backup's revision.

@@ -1,7 +1,7 @@
 //! The file of a backup: begun under another name, gone on with, and named when it is durable.
 
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -76,14 +76,12 @@ impl Target {
     }
 
     /// Begins the file with the leases.
-    pub(super) fn begin(&self, head: Head, leases: &HashMap<i64, i64>) -> Result<Begun, BackupFailure> {
+    pub(super) fn begin(&self, head: Head, leases: &BTreeMap<i64, i64>) -> Result<Begun, BackupFailure> {
         self.revision.set(head.revision);
         let file = self.file.create()?;
         let write = || {
             let mut writer = Writer::begin(file, &head)?;
-            let mut sorted: Vec<_> = leases.iter().collect();
-            sorted.sort_unstable();
-            for (lease, ttl_secs) in sorted {
+            for (lease, ttl_secs) in leases {
                 writer.lease(*lease, *ttl_secs)?;
             }
             writer.end_leases()?;
