@@ -42,6 +42,12 @@ async fn scanned(engine: &dyn Engine, mut scan: Scan) -> Vec<Bytes> {
     }
 }
 
+/// A scan of all the test's records whose own limits cut nothing off.
+fn all_at_once(cluster: &Cluster) -> Scan {
+    let direction = Direction::Forward;
+    Scan { span: span(cluster), direction, records_max: 1_000, bytes_max: 1 << 30, values: true }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_over_many_regions_gives_each_record_once_and_in_order() {
     let cluster = Cluster::start();
@@ -133,14 +139,7 @@ async fn values_of_megabytes_are_read() {
     let values = engine.snapshot().await.unwrap().get_many(&keys).await.unwrap();
     assert!(values.iter().all(|value| value.as_ref().is_some_and(|value| value.len() == 3 << 20)));
     let engine = cluster.connect().await;
-    let scan = Scan {
-        span: span(&cluster),
-        direction: Direction::Forward,
-        records_max: 1_000,
-        bytes_max: 1 << 30,
-        values: true,
-    };
-    assert_eq!(scanned(&engine, scan).await, keys);
+    assert_eq!(scanned(&engine, all_at_once(&cluster)).await, keys);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -168,14 +167,7 @@ async fn values_that_do_not_fit_into_one_message_come_in_several() {
     let found = unwary().await.snapshot().await.unwrap().get_many(&keys).await.unwrap();
     assert!(found.iter().all(|value| value.as_ref().is_some_and(|value| value.len() == VALUE_BYTES)));
     let engine = unwary().await;
-    let scan = Scan {
-        span: span(&cluster),
-        direction: Direction::Forward,
-        records_max: 1_000,
-        bytes_max: 1 << 30,
-        values: true,
-    };
-    assert_eq!(scanned(&engine, scan).await, keys);
+    assert_eq!(scanned(&engine, all_at_once(&cluster)).await, keys);
 }
 
 #[tokio::test(flavor = "multi_thread")]
