@@ -94,10 +94,14 @@ pub(crate) fn get(key: Bytes) -> RangeRequest {
 
 /// A watch of all keys of a kind, from a revision on (0: from now on), with `prev_kv` also of what they replace.
 pub(crate) fn watch(kind: Kind, start_revision: i64, prev_kv: bool) -> WatchRequest {
-    let (key, range_end) = kind.bounds();
-    let create =
-        WatchCreateRequest { key, range_end, start_revision, prev_kv, ..WatchCreateRequest::default() };
+    let create = WatchCreateRequest { start_revision, prev_kv, ..watch_of(kind) };
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
+/// A watch of all keys of a kind that asks for nothing else.
+pub(crate) fn watch_of(kind: Kind) -> WatchCreateRequest {
+    let (key, range_end) = kind.bounds();
+    WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() }
 }
 
 fn conditional(key: Bytes, revision: i64, then: Request) -> TxnRequest {

@@ -39,7 +39,7 @@ enum Play {
     Cold,
     KubeBrain,
     Pods,
-    WatchFanOut,
+    WatchFanOut(watches::FanOut),
     WatchIdle,
     WatchStart,
     Expiry { row: &'static str, lease_keys: u64 },
@@ -80,7 +80,7 @@ pub(crate) struct Scale {
     pub(crate) compact_every: Duration,
     /// Keys of a store that is started.
     pub(crate) start_keys: u64,
-    /// Keys of a store whose objects are read after a restart.
+    /// Keys of a store whose objects are read after a restart, and of one whose leader goes.
     pub(crate) cold_keys: u64,
     /// Keys of the stores whose sizes are compared.
     pub(crate) sizes: Vec<u64>,
@@ -221,7 +221,9 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     let about = "lists of all pods, whole, counted, and under 2,000 updates a second";
     add("pods", about, &pods::ROWS, 2048, Play::Pods);
     let about = "from a write to the last watcher of its prefix";
-    add("watchers", about, &watches::ROWS.map(|(row, ..)| row), 512, Play::WatchFanOut);
+    for fan_out @ (row, ..) in watches::ROWS {
+        add(row, about, &[row], 512, Play::WatchFanOut(fan_out));
+    }
     add(
         "idle watchers",
         "the memory of watchers that hear nothing",
@@ -308,7 +310,7 @@ impl Scenario {
             (Play::Objects { clients: 1 }, 512) => vec![Floor(0), Orlop(1), Etcd, Kine],
             (Play::Objects { .. } | Play::NodeLeases, _) => vec![Floor(0), Orlop(1), Etcd],
             (Play::KubeBrain, _) => vec![Orlop(1), Etcd, Kine, Tikv(3)],
-            (Play::WatchFanOut, _) => vec![Orlop(1), Etcd, Tikv(3)],
+            (Play::WatchFanOut(_), _) => vec![Orlop(1), Etcd, Tikv(3)],
             (Play::Fleet, _) => vec![Tikv(2), Tikv(3)],
             (Play::Takeover { .. }, _) => vec![Tikv(3)],
             (Play::Raw, _) => vec![Floor(0), Tikv(1)],
@@ -343,7 +345,7 @@ impl Scenario {
             Play::Cold => cold::play(stage, self.value_bytes).await,
             Play::KubeBrain => objects::kubebrain(stage, self.value_bytes).await,
             Play::Pods => pods::play(stage, self.value_bytes).await,
-            Play::WatchFanOut => watches::fan_out(stage, self.value_bytes).await,
+            Play::WatchFanOut(fan_out) => watches::fan_out(stage, fan_out, self.value_bytes).await,
             Play::WatchIdle => watches::idle(stage).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,
             Play::Expiry { row, lease_keys } => {

@@ -167,10 +167,12 @@ const START_TIME_MAX: Duration = Duration::from_secs(120);
 const START_POLL: Duration = Duration::from_millis(5);
 
 impl Running {
-    async fn start(&mut self) -> Result<(), Error> {
+    /// Returns the time to the first answer; of a fleet that of its first server.
+    async fn start(&mut self) -> Result<Duration, Error> {
+        let (began, mut took) = (SystemClock.now(), Duration::ZERO);
         if let System::Peer { address, .. } = &self.system {
             self.endpoints = vec![Endpoint { address: address.clone(), tls: None }];
-            return self.answers().await;
+            return self.answers().await.map(|()| took);
         }
         let count = if let System::Tikv(count) = self.system { count } else { 1 };
         let pd = match self.system {
@@ -192,10 +194,14 @@ impl Running {
             if number == 0 {
                 // Of a fleet, the first one leads.
                 self.answers().await?;
+                took = SystemClock.now() - began;
             }
         }
         self.answers().await?;
-        if self.system.is_fleet() { self.spread().await } else { Ok(()) }
+        if self.system.is_fleet() {
+            self.spread().await?;
+        }
+        Ok(took)
     }
 
     /// The last lines that each server has logged.
@@ -316,9 +322,7 @@ impl Running {
             child.stop(kill).await?;
         }
         self.front.clear();
-        let began = SystemClock.now();
-        self.start().await?;
-        Ok(SystemClock.now() - began)
+        self.start().await
     }
 
     /// Ends the first server, and leaves the others; of a fleet that was just started it is the leader. With `kill` it is not

@@ -1,4 +1,4 @@
-//! What the documents show of the runs in `results/default.json` and `results/again.json`: their tables and plots are made here, and a test fails where one differs.
+//! What the documents show of the run in `results/default.json`: their tables and plots are made here, and a test fails where one differs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -58,17 +58,8 @@ fn path(in_project: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(in_project)
 }
 
-/// The whole run, with the rows that were measured again in the place of its own: each with all its systems and rounds.
-fn kept() -> Results {
-    let [mut whole, again] =
-        ["default", "again"].map(|run| Results::read(&path(&format!("benches/results/{run}.json"))).unwrap());
-    for anew in again.measurements {
-        let is_it =
-            |it: &&mut Measurement| (&it.row, &it.system, it.round) == (&anew.row, &anew.system, anew.round);
-        let old = whole.measurements.iter_mut().find(is_it).unwrap();
-        *old = anew;
-    }
-    whole
+fn kept(run: &str) -> Results {
+    Results::read(&path(&format!("benches/results/{run}.json"))).unwrap()
 }
 
 /// Writes anew each file that has another text than this, and fails then.
@@ -171,7 +162,7 @@ impl Results {
 
 #[test]
 fn the_tables_of_the_documents_are_those_of_the_run() {
-    let run = kept();
+    let run = kept("default");
     let stores = [("orlop", "Orlop"), ("etcd", "etcd")];
     let fleets = [("tikv-1", "1 server"), ("tikv-2", "2"), ("tikv-3", "3"), ("tikv-4", "4")];
     let tables = [
@@ -181,7 +172,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
         ("sizes", run.by_size()),
     ];
-    let all = "# All rows of the bench\n\nThe runs that [performance](performance.md) tells of, as the bench prints them: medians, with the least and the most.\n";
+    let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench prints it: medians, with the least and the most.\n";
     have([
         ("README.md", with_tables("README.md", &[("speed", run.for_readme())])),
         ("docs/why.md", with_tables("docs/why.md", &[("speed", run.for_why())])),
@@ -197,7 +188,7 @@ fn the_plots_of_the_documents_are_those_of_the_run() {
         draw(file.path());
         fs::read_to_string(file.path()).unwrap()
     };
-    let (run, mut few) = (kept(), kept());
+    let (run, mut few) = (kept("default"), kept("default"));
     // Beside the bars of kine nothing would be seen of the others.
     let is_shown = |it: &Measurement| ["floor", "orlop", "etcd"].contains(&it.system.as_str());
     few.measurements.retain(|it| is_shown(it) && IN_README.iter().any(|(row, _)| it.row == *row));

@@ -11,6 +11,7 @@ use super::{Scenario, Stage};
 use crate::connection::Error;
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{self, Kind, LEASES, PODS};
+use crate::system::System;
 
 /// How many clients work unless the row says otherwise.
 pub(super) const MANY: usize = 300;
@@ -261,7 +262,9 @@ pub(super) async fn create_each(stage: &Stage<'_>, objects: &Rc<Objects>, count:
             }
         }
     };
-    drive(&stage.link, Pace::full(MANY, stage.scale.scenario_time_max), operation).await.map(drop)
+    // kine takes three times as many from one client as from many.
+    let clients = if stage.running.system == System::Kine { 1 } else { MANY };
+    drive(&stage.link, Pace::full(clients, stage.scale.scenario_time_max), operation).await.map(drop)
 }
 
 /// Updates each object once.

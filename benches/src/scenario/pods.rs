@@ -10,7 +10,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RangeStreamResponse, WatchProgressRequest, WatchRequest, WatchResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse,
 };
 use tokio::sync::Mutex;
 use tokio::task::LocalSet;
@@ -19,7 +20,7 @@ use super::Stage;
 use super::objects::{fill, updating, updating_until};
 use crate::connection::{Endpoint, Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
-use crate::requests::{PODS, watch};
+use crate::requests::{PODS, watch_of};
 
 pub(super) const ROWS: [&str; 7] = [
     "list/alone",
@@ -231,7 +232,9 @@ pub(super) fn probing(
 /// A watch of all pods that has begun.
 async fn opened(link: &Link, client: usize) -> Result<Stream, Error> {
     let mut stream = link.connection(client)?.begin::<WatchRequest>(&link.watch, None).await?;
-    stream.send(&watch(PODS, 0, false))?;
+    // As kube-apiserver's. kine tells no other watch of its progress.
+    let create = WatchCreateRequest { progress_notify: true, ..watch_of(PODS) };
+    stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })?;
     stream.next::<WatchResponse>().await?;
     Ok(stream)
 }

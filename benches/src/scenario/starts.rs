@@ -11,16 +11,13 @@ use super::objects::{Objects, create_each};
 use crate::connection::Error;
 use crate::drive::Driven;
 use crate::requests::PODS;
+use crate::system::System;
 
 /// After it was killed right behind its last write, and after it was asked to stop. The operation is the start, to the first answer.
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     let keys = stage.scale.start_keys;
-    for row in ["start/clean", "start/killed"] {
-        if !stage.running.can_restart() || !stage.running.system.has_large_transactions() {
-            stage.note(row, "it cannot be restarted, or not be filled");
-        }
-    }
-    if !stage.running.can_restart() || !stage.running.system.has_large_transactions() {
+    if !stage.running.can_restart() {
+        ["start/clean", "start/killed"].into_iter().for_each(|row| stage.note(row, "it cannot be restarted"));
         return Ok(());
     }
     // One by one: etcd keeps its last 5,000 transactions in memory, and does them again after a kill, however large they are.
@@ -36,6 +33,10 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         stage.extra(row, "RSS MiB when filled, without files", mib(filled.own_bytes()));
         stage.extra(row, "RSS MiB, without files", mib(cost.unwrap_or_default().own_bytes()));
         stage.extra(row, "disk MiB", stage.running.disk_bytes().map_or(0.0, mib));
+    }
+    // kine's compaction and its vacuum are its own affair, and a fleet's space is TiKV's.
+    if matches!(stage.running.system, System::Kine | System::Tikv(_)) {
+        return Ok(());
     }
     give_back(stage).await?;
     stage.extra("start/clean", "disk MiB, given back", stage.running.disk_bytes().map_or(0.0, mib));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use base::{Clock, SystemClock};
 
 use super::Stage;
-use super::objects::Objects;
+use super::objects::{Objects, fill};
 use crate::connection::{Error, Link};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::PODS;
@@ -33,10 +33,12 @@ pub(super) async fn play(
         stage.note(row, "it has one server");
         return Ok(());
     }
+    // The next leader has them in memory already: that has to show.
+    let objects = fill(stage, PODS, stage.scale.cold_keys, value_bytes).await?;
     let others = stage.running.endpoints.get(1..).unwrap_or_default();
     let link = Rc::new(Link::open(others, stage.connections).await?);
     let pace = Pace { clients: CLIENTS, time: stage.scale.phase, rate: Some(CREATES_PER_SEC) };
-    let (objects, failed) = (Objects::none(PODS, value_bytes), Rc::new(Cell::new(0_u32)));
+    let failed = Rc::new(Cell::new(0_u32));
     let leader_ends = async {
         SystemClock.sleep_until(SystemClock.now() + stage.scale.phase / 2).await;
         stage.running.end_first(is_killed).await

@@ -30,8 +30,11 @@ const UPDATED_OBJECTS: u64 = 1000;
 pub(super) const IDLE_ROW: &str = "watch-idle/50000";
 const IDLE_WATCHERS: usize = 50_000;
 
-/// The rows of [`fan_out`], each with its watchers and what is written.
-pub(super) const ROWS: [(&str, usize, Written); 5] = [
+/// A row of [`fan_out`], its watchers, and what is written.
+pub(super) type FanOut = (&'static str, usize, Written);
+
+/// Each is a scenario of its own: kine's watches have hung behind those of the row before.
+pub(super) const ROWS: [FanOut; 5] = [
     ("watch/1", 1, Written::Creates),
     ("watch/10", 10, Written::Creates),
     ("watch/100", 100, Written::Creates),
@@ -82,24 +85,19 @@ impl Delivered {
 
 /// 1 to 1,000 watchers of a prefix. An operation is an event that one watcher received; a latency is from a write to
 /// its last watcher.
-pub(super) async fn fan_out(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
+pub(super) async fn fan_out(
+    stage: &mut Stage<'_>,
+    (row, watchers, written): FanOut,
+    value_bytes: usize,
+) -> Result<(), Error> {
     if !stage.running.system.is_store() {
         return Ok(());
     }
-    for (row, watchers, written) in ROWS {
-        if !stage.wants(row) {
-            continue;
-        }
-        let objects = match written {
-            Written::Creates => Objects::none(PODS, value_bytes),
-            Written::Updates => fill(stage, PODS, UPDATED_OBJECTS, value_bytes).await?,
-        };
-        watched(stage, row, watchers, (&objects, written)).await?;
-        // The keys of the next row are others: these are gone.
-        let gone = Pace::full(WRITERS, stage.scale.scenario_time_max);
-        super::objects::deleting(stage, &objects, gone).await?;
-    }
-    Ok(())
+    let objects = match written {
+        Written::Creates => Objects::none(PODS, value_bytes),
+        Written::Updates => fill(stage, PODS, UPDATED_OBJECTS, value_bytes).await?,
+    };
+    watched(stage, row, watchers, (&objects, written)).await
 }
 
 /// Measures one row in which pods are written and watched. Afterwards nobody watches.
