@@ -27,6 +27,11 @@ pub fn start(config: LogConfig, traces: Option<&Traces>) {
         Level::INFO => targets.with_target("tikv_client", Level::WARN),
         _ => targets,
     };
+    // It warns of what a stranger has sent before any certificate, and quotes all of it. The server says why a handshake failed.
+    let targets = match config.level {
+        Level::DEBUG | Level::TRACE => targets,
+        _ => targets.with_target("rustls", Level::ERROR),
+    };
     // Spans of traces would otherwise be made for logs too, of every request.
     let targets = targets.with_target(TRACE, LevelFilter::OFF);
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);

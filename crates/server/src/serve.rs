@@ -28,7 +28,7 @@ use crate::inline::{InlineCalls, InlineExecutor, own_task};
 use crate::keepalive::PingGuard;
 use crate::server::{Server, Shared};
 use crate::socket::Socket;
-use crate::tls::{ClientName, HandshakeError, TlsAcceptor};
+use crate::tls::{ClientName, TlsAcceptor};
 
 /// How much a client may send on one stream before it is read: the largest usual request, so that it takes one round
 /// trip. (HTTP/2 itself says 64 KiB, which makes a large put wait for the network several times.)
@@ -199,10 +199,7 @@ impl Connection {
         let Some(tls) = tls else { return self.serve(stream, None, shutdown, cut).await };
         match shutdown.or(tls.accept(stream, self.peer.ip())).await {
             Ok(Ok(accepted)) => self.serve(accepted.stream, accepted.client, shutdown, cut).await,
-            Ok(Err(error)) if error.is_probe() || matches!(error, HandshakeError::Crowded) => {
-                debug!(peer = %self.peer, %error, "a TLS handshake ended")
-            }
-            Ok(Err(error)) => warn!(peer = %self.peer, %error, "a TLS handshake failed"),
+            Ok(Err(error)) => tls.log(self.peer, &error),
             Err(_) => {}
         }
     }

@@ -8,10 +8,12 @@
 mod acceptor;
 mod config;
 mod connector;
+mod failures;
 mod files;
 mod name;
 mod pending;
 mod settings;
+mod trusted;
 mod verifier;
 
 pub use acceptor::{Accepted, HandshakeError, TlsAcceptor};

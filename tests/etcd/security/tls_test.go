@@ -305,6 +305,28 @@ func shown(t *testing.T, store *harness.Store, config *tls.Config) []byte {
 	return connection.ConnectionState().PeerCertificates[0].Raw
 }
 
+// What a stranger sends is not copied into the log, and of its handshakes only some are there.
+func TestAStrangerDoesNotFillTheLog(t *testing.T) {
+	s := newScene(t)
+	store := harness.StartOrlop(t, harness.TLS(s.trust(s.client("good"))), harness.Flags(s.flags...))
+	const handshakes = 300
+	for range handshakes {
+		connection, err := tls.Dial("tcp", store.Addr(), &tls.Config{ServerName: strings.Repeat("\x7f", 10_000)})
+		if err == nil {
+			connection.Close()
+			t.Fatal("a handshake with such a name has worked")
+		}
+	}
+	store.Stop()
+	log := store.Log()
+	if warnings := strings.Count(log, "a TLS handshake failed"); warnings == 0 || warnings >= handshakes {
+		t.Errorf("%d warnings of %d handshakes", warnings, handshakes)
+	}
+	if len(log) > 100<<10 {
+		t.Errorf("the log has %d bytes", len(log))
+	}
+}
+
 // Strangers that connect and say nothing, more than handshakes are allowed at a time, keep nobody out.
 func TestSilentStrangersKeepNobodyOut(t *testing.T) {
 	s := newScene(t)

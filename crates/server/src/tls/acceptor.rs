@@ -1,5 +1,5 @@
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +10,10 @@ use rustls::ServerConfig;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::server::TlsStream;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::config::server_config;
+use super::failures::Failures;
 use super::files::TlsError;
 use super::name::ClientName;
 use super::pending::Pending;
@@ -28,6 +29,7 @@ const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 pub struct TlsAcceptor {
     current: Arc<Current>,
     pending: Pending,
+    failures: Arc<Failures>,
     clock: Arc<dyn Clock>,
 }
 
@@ -100,7 +102,12 @@ impl TlsAcceptor {
             })
         })
         .await;
-        Ok(TlsAcceptor { current: Arc::new(current?), pending: Pending::default(), clock })
+        Ok(TlsAcceptor {
+            current: Arc::new(current?),
+            pending: Pending::default(),
+            failures: Arc::default(),
+            clock,
+        })
     }
 
     /// Does the handshake with a client.
@@ -123,6 +130,15 @@ impl TlsAcceptor {
         let shown = stream.get_ref().1.peer_certificates();
         let client = shown.and_then(<[_]>::first).and_then(ClientName::of);
         Ok(Accepted { stream, client })
+    }
+
+    /// Tells the log why a handshake has failed: as a warning where somebody may want to know, but not of thousands.
+    pub(crate) fn log(&self, peer: SocketAddr, error: &HandshakeError) {
+        let is_usual = error.is_probe() || matches!(error, HandshakeError::Crowded);
+        match !is_usual && self.failures.count(self.clock.now()) {
+            true => warn!(%peer, %error, "a TLS handshake failed"),
+            false => debug!(%peer, %error, "a TLS handshake ended"),
+        }
     }
 }
 

@@ -4,24 +4,27 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientCertVerifierBuilder, NoServerSessionStorage, ServerConfig, WebPkiClientVerifier};
-use rustls::{Error, RootCertStore, SupportedProtocolVersion};
+use rustls::{Error, SupportedProtocolVersion};
 
 use super::files::{Material, TlsError, load};
 use super::settings::{TlsSettings, TlsVersion};
-use super::verifier::NamedClients;
+use super::trusted::Trusted;
+use super::verifier::{Issued, NamedClients};
 
 /// What is served on the connection, in the order in which it is preferred.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Reads the files and makes of them what a handshake needs.
 pub(super) fn server_config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
-    let Material { chain, key, roots, crls } = load(settings)?;
+    let Material { chain, key, trusted, crls } = load(settings)?;
     let provider = Arc::new(provider(settings));
     let builder =
         ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions(settings))?;
-    let builder = match roots {
+    let builder = match trusted {
         None => builder.with_no_client_auth(),
-        Some(roots) => builder.with_client_cert_verifier(client_verifier(settings, roots, &crls, provider)?),
+        Some(trusted) => {
+            builder.with_client_cert_verifier(client_verifier(settings, trusted, &crls, provider)?)
+        }
     };
     let mut config = builder.with_single_cert(chain, key).map_err(|error| match error {
         Error::InconsistentKeys(_) => {
@@ -40,11 +43,11 @@ pub(super) fn server_config(settings: &TlsSettings) -> Result<ServerConfig, TlsE
 
 fn client_verifier(
     settings: &TlsSettings,
-    roots: RootCertStore,
+    Trusted { all, authorities, pinned }: Trusted,
     crls: &[CertificateRevocationListDer<'static>],
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let roots = Arc::new(roots);
+    let roots = Arc::new(authorities);
     let builder = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     // An authority without a list has taken nothing back.
     let with = |lists: &[_]| builder().with_crls(lists.to_vec()).allow_unknown_revocation_status();
@@ -60,8 +63,17 @@ fn client_verifier(
             TlsError::content(file.unwrap_or(&settings.cert_file), error.to_string())
         })
     };
-    let (good, with_lists) = (built(builder())?, with_lists.map(built).collect::<Result<_, _>>()?);
-    Ok(Arc::new(NamedClients::new(good, with_lists, &settings.allowed_clients)?))
+    let issued = match roots.is_empty() {
+        true => None,
+        false => Some(Issued {
+            good: built(builder())?,
+            with_lists: with_lists.map(built).collect::<Result<_, _>>()?,
+        }),
+    };
+    let any = WebPkiClientVerifier::builder_with_provider(Arc::new(all), provider.clone());
+    let of_pinned = if pinned.is_empty() { Vec::new() } else { crls.to_vec() };
+    let any = built(any.with_crls(of_pinned).allow_unknown_revocation_status())?;
+    Ok(Arc::new(NamedClients::new(any, pinned, issued, &settings.allowed_clients)?))
 }
 
 fn provider(settings: &TlsSettings) -> CryptoProvider {

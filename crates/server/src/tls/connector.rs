@@ -10,7 +10,7 @@ use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 
-use super::files::{TlsError, certificates, private_key, roots};
+use super::files::{TlsError, certificates, private_key, roots_of};
 use crate::files::{Followed, Stamps, blocking, follow, look, stamps};
 
 /// Makes connections to other servers secure, and shows them this one's certificate.
@@ -87,7 +87,7 @@ impl Current {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots(&self.trusted_ca_file)?)
+            .with_root_certificates(roots_of(&self.trusted_ca_file, certificates(&self.trusted_ca_file)?)?)
             .with_client_auth_cert(certificates(&self.cert_file)?, private_key(&self.key_file)?)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         // As on the other side: every connection shows a certificate that is looked at.

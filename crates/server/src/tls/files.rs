@@ -7,6 +7,7 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use thiserror::Error;
 
 use super::settings::TlsSettings;
+use super::trusted::Trusted;
 use crate::files;
 
 /// The largest file that is read: a revocation list with hundreds of thousands of entries.
@@ -49,7 +50,7 @@ impl TlsError {
 pub(super) struct Material {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: PrivateKeyDer<'static>,
-    pub(super) roots: Option<RootCertStore>,
+    pub(super) trusted: Option<Trusted>,
     pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
 }
 
@@ -62,7 +63,7 @@ pub(super) fn load(settings: &TlsSettings) -> Result<Material, TlsError> {
     Ok(Material {
         chain: certificates(&settings.cert_file)?,
         key: private_key(&settings.key_file)?,
-        roots: settings.trusted_ca_file.as_deref().map(roots).transpose()?,
+        trusted: settings.trusted_ca_file.as_deref().map(|file| Trusted::read(file, &crls)).transpose()?,
         crls,
     })
 }
@@ -94,9 +95,13 @@ pub(super) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsErro
     })
 }
 
-pub(super) fn roots(file: &Path) -> Result<RootCertStore, TlsError> {
+/// These certificates of a file, as what chains end in.
+pub(super) fn roots_of(
+    file: &Path,
+    certificates: Vec<CertificateDer<'_>>,
+) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(file)? {
+    for certificate in certificates {
         roots.add(certificate).map_err(|error| {
             TlsError::content(file, format!("a certificate in it cannot be trusted: {error}"))
         })?;

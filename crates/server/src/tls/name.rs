@@ -2,7 +2,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
-use x509_cert::Certificate;
+use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::{Decode as _, Tag, Tagged as _};
 
@@ -17,7 +17,7 @@ impl ClientName {
     /// The name in a certificate: the last common name of its subject, as Go has it. None when there is no name in
     /// it, or it is not text.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<ClientName> {
-        let certificate = Certificate::from_der(certificate).ok()?;
+        let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
         let subject = certificate.tbs_certificate().subject();
         let last = subject.iter().filter(|attribute| attribute.oid == COMMON_NAME).last()?;
         let is_text = matches!(

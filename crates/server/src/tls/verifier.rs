@@ -16,11 +16,39 @@ use super::settings::AllowedClients;
 /// Lets in the clients whose certificate is good, is on no revocation list, and has one of some names.
 #[derive(Debug)]
 pub(super) struct NamedClients {
-    /// Says whether a certificate is good.
-    good: Arc<dyn ClientCertVerifier>,
-    /// The same with revocation lists: none of them may object.
-    with_lists: Vec<Arc<dyn ClientCertVerifier>>,
+    /// Takes whatever is trusted for an authority: for those that are `pinned`, and for all that is not about chains.
+    any: Arc<dyn ClientCertVerifier>,
+    pinned: Vec<CertificateDer<'static>>,
+    /// For all others; none where there is no authority.
+    issued: Option<Issued>,
     allowed: Allowed,
+}
+
+/// Judges the certificates that authorities have signed.
+#[derive(Debug)]
+pub(super) struct Issued {
+    /// Says whether a certificate is good.
+    pub(super) good: Arc<dyn ClientCertVerifier>,
+    /// The same with revocation lists: none of them may object.
+    pub(super) with_lists: Vec<Arc<dyn ClientCertVerifier>>,
+}
+
+impl Issued {
+    fn verify(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = self.good.verify_client_cert(end_entity, intermediates, now)?;
+        for with_list in &self.with_lists {
+            match with_list.verify_client_cert(end_entity, intermediates, now) {
+                Err(error) if !is_anothers_list(&error) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(verified)
+    }
 }
 
 #[derive(Debug)]
@@ -33,8 +61,9 @@ enum Allowed {
 impl NamedClients {
     /// Fails on a host name that is none.
     pub(super) fn new(
-        good: Arc<dyn ClientCertVerifier>,
-        with_lists: Vec<Arc<dyn ClientCertVerifier>>,
+        any: Arc<dyn ClientCertVerifier>,
+        pinned: Vec<CertificateDer<'static>>,
+        issued: Option<Issued>,
         allowed: &AllowedClients,
     ) -> Result<NamedClients, Error> {
         let allowed = match allowed {
@@ -48,7 +77,7 @@ impl NamedClients {
                     .map_err(|error| Error::General(format!("a host name of allowed clients: {error}")))?,
             ),
         };
-        Ok(NamedClients { good, with_lists, allowed })
+        Ok(NamedClients { any, pinned, issued, allowed })
     }
 
     fn is_allowed(&self, certificate: &CertificateDer<'_>) -> Result<bool, Error> {
@@ -88,13 +117,12 @@ impl ClientCertVerifier for NamedClients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.good.verify_client_cert(end_entity, intermediates, now)?;
-        for with_list in &self.with_lists {
-            match with_list.verify_client_cert(end_entity, intermediates, now) {
-                Err(error) if !is_anothers_list(&error) => return Err(error),
-                Ok(_) | Err(_) => {}
-            }
-        }
+        let is_pinned = self.pinned.iter().any(|pinned| pinned.as_ref() == end_entity.as_ref());
+        let verified = match &self.issued {
+            _ if is_pinned => self.any.verify_client_cert(end_entity, &[], now)?,
+            Some(issued) => issued.verify(end_entity, intermediates, now)?,
+            None => return Err(CertificateError::UnknownIssuer.into()),
+        };
         match self.is_allowed(end_entity)? {
             true => Ok(verified),
             false => Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)),
@@ -102,15 +130,15 @@ impl ClientCertVerifier for NamedClients {
     }
 
     fn offer_client_auth(&self) -> bool {
-        self.good.offer_client_auth()
+        self.any.offer_client_auth()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.good.client_auth_mandatory()
+        self.any.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.good.root_hint_subjects()
+        self.any.root_hint_subjects()
     }
 
     fn verify_tls12_signature(
@@ -119,7 +147,7 @@ impl ClientCertVerifier for NamedClients {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.good.verify_tls12_signature(message, cert, signature)
+        self.any.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -128,10 +156,10 @@ impl ClientCertVerifier for NamedClients {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.good.verify_tls13_signature(message, cert, signature)
+        self.any.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.good.supported_verify_schemes()
+        self.any.supported_verify_schemes()
     }
 }

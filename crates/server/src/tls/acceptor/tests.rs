@@ -229,6 +229,46 @@ async fn the_list_of_a_new_key_counts_that_the_old_one_of_its_name_has_signed() 
 }
 
 #[tokio::test]
+async fn a_trusted_certificate_that_is_no_authority_lets_in_nobody_but_itself() {
+    let files = Files::new();
+    for is_ca in [rcgen::IsCa::NoCa, rcgen::IsCa::ExplicitNoCa] {
+        let reader = Authority::pretended("reader", is_ca);
+        for beside in [String::new(), files.authority.pem()] {
+            fs::write(files.path("ca.pem"), reader.pem() + &beside).unwrap();
+            let acceptor = acceptor(files.mutual()).await;
+            let meet = async |shown| meet(&acceptor, &Client::of(&files.authority).showing(shown)).await;
+            assert_eq!(meet(reader.own()).await, Ok(Some("reader".to_owned())));
+            refused(meet(reader.client("apiserver")).await, "UnknownIssuer");
+            assert_eq!(meet(files.authority.client("apiserver")).await.is_ok(), !beside.is_empty());
+        }
+    }
+    fs::write(files.path("ca.pem"), files.authority.client("apiserver").cert_pem).unwrap();
+    let error = TlsAcceptor::read(files.mutual(), Arc::new(ManualClock::default())).await.err().unwrap();
+    assert!(error.to_string().contains("ca.pem: no certificate in it may sign others"), "{error}");
+}
+
+#[tokio::test]
+async fn an_authority_that_is_revoked_lets_nobody_in_though_it_is_among_the_trusted() {
+    let files = Files::new();
+    let [good, bad] = ["good", "bad"].map(|name| files.authority.below(name));
+    // With the number of the bad one, from another authority of the same name.
+    let next = Authority::new("the authority");
+    let [_, of_next] = ["first", "second"].map(|name| next.below(name));
+    fs::write(files.path("ca.pem"), [&files.authority, &good, &bad, &of_next].map(Authority::pem).concat())
+        .unwrap();
+    fs::write(files.path("crl.pem"), files.authority.revocation_list(&[&bad.own()]).pem().unwrap()).unwrap();
+    let acceptor = acceptor(TlsSettings { crl_file: Some(files.path("crl.pem")), ..files.mutual() }).await;
+    let meet = async |shown| meet(&acceptor, &Client::of(&files.authority).showing(shown)).await;
+    for authority in [good, of_next] {
+        assert_eq!(meet(authority.client("a")).await, Ok(Some("a".to_owned())));
+    }
+    let mut shown = bad.client("a");
+    refused(meet(shown.clone()).await, "UnknownIssuer");
+    shown.cert_pem += &bad.pem();
+    refused(meet(shown).await, "Revoked");
+}
+
+#[tokio::test]
 async fn only_the_allowed_common_names_come_in() {
     let files = Files::new();
     let allowed_clients = AllowedClients::CommonNames(vec!["apiserver".into(), "backup".into()]);

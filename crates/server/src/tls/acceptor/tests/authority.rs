@@ -9,10 +9,13 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode as _;
 
 /// An authority.
 pub(super) struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
+    /// Of the next certificate that it signs.
     serial: AtomicU64,
 }
 
@@ -40,10 +43,30 @@ impl Authority {
         Authority { issuer, serial: AtomicU64::new(1) }
     }
 
+    /// A client's certificate that has signed itself, and whose key goes on to sign others.
+    pub(super) fn pretended(name: &str, is_ca: IsCa) -> Authority {
+        let mut params = client(&[name], &[]);
+        params.is_ca = is_ca;
+        // Longer than it may be: that is no way around being looked at.
+        params.serial_number = Some(SerialNumber::from_slice(&[1; 30]));
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        Authority { issuer, serial: AtomicU64::new(1) }
+    }
+
     /// An intermediate one.
     pub(super) fn below(&self, name: &str) -> Authority {
-        let issuer = CertifiedIssuer::signed_by(authority(name), KeyPair::generate().unwrap(), &self.issuer);
+        let mut params = authority(name);
+        params.serial_number = Some(self.next_serial());
+        params.use_authority_key_identifier_extension = true;
+        let issuer = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &self.issuer);
         Authority { issuer: issuer.unwrap(), serial: AtomicU64::new(1) }
+    }
+
+    /// Its own certificate and key.
+    pub(super) fn own(&self) -> Credentials {
+        let certificate = CertificateInner::<Raw>::from_der(self.issuer.der()).unwrap();
+        let serial = SerialNumber::from_slice(certificate.tbs_certificate().serial_number().as_bytes());
+        Credentials { cert_pem: self.pem(), key_pem: self.issuer.key().serialize_pem(), serial }
     }
 
     pub(super) fn pem(&self) -> String {
@@ -104,8 +127,12 @@ impl Authority {
         params.signed_by(&self.issuer).unwrap()
     }
 
+    fn next_serial(&self) -> SerialNumber {
+        SerialNumber::from(self.serial.fetch_add(1, Ordering::Relaxed))
+    }
+
     fn sign(&self, mut params: CertificateParams) -> Credentials {
-        let serial = SerialNumber::from(self.serial.fetch_add(1, Ordering::Relaxed));
+        let serial = self.next_serial();
         params.serial_number = Some(serial.clone());
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
