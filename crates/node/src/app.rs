@@ -6,14 +6,14 @@ use engine::{Engine, Limits};
 use partition::{BatchLimits, Candidate, LeaderLease, OpenFailure, Presence, Settings, Store};
 use prometheus_client::registry::Registry;
 use server::tls::{TlsConnector, TlsError};
-use server::{ClientLimits, Fleet, Metrics, PermissionsError, Server, Serves, Tracing, while_waiting};
+use server::{Fleet, Metrics, PermissionsError, Server, Serves, Tracing, while_waiting};
 use thiserror::Error;
 use tracing::{debug, warn};
 
 use crate::config::{Config, EngineKind, ListenUrl, TlsConfig};
 use crate::credentials::Credentials;
 use crate::engines::{BEING_LOADED, EngineError, open_engine, tend};
-use crate::limits::connections_max;
+use crate::limits::within_open_files;
 use crate::listen::{ListenError, Listening, Sockets, open_to_clients};
 use crate::name::with_name;
 use crate::running::Running;
@@ -394,10 +394,7 @@ fn server_config(
         max_txn_ops: config.max_txn_ops,
         quota_backend_bytes: config.quota_backend_bytes,
         watch_progress_notify_interval: config.watch_progress_notify_interval,
-        client_limits: ClientLimits {
-            connections_max: connections_max(config.client_limits.connections_max),
-            ..config.client_limits.clone()
-        },
+        client_limits: within_open_files(&config.client_limits),
         key_space: config.key_space.clone(),
         scrub_bytes_per_sec: config.scrub_bytes_per_sec,
         ..alone

@@ -255,7 +255,7 @@ mod tests {
     async fn one_that_comes_back_goes_on_with_the_permissions_that_were_right_last() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("permissions.toml");
-        fs::write(&file, "").unwrap();
+        fs::write(&file, "[a]").unwrap();
         let Ok(Command::Serve(mut config)) = read(&InMemory) else { panic!() };
         config.client_permissions_file = Some(file.clone());
         let (sockets, world) = (Sockets::bind(&config).await.unwrap(), World::default());

@@ -28,6 +28,8 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 const TRACED_CHANGES_MAX: usize = 256;
 /// So many deliveries of a change are in its trace: a change of a key with thousands of watchers would make thousands.
 const DELIVERIES_MAX: usize = 100;
+/// A longer `tracestate` is passed over: each span of the trace would carry it. W3C's Trace Context asks for so much (3.3.1.5).
+const TRACE_HEADER_BYTES_MAX: usize = 512;
 /// Which the sampling rate is a part of.
 const MILLION: u64 = 1_000_000;
 
@@ -181,7 +183,7 @@ struct Read<'a>(&'a HeaderMap);
 
 impl Extractor for Read<'_> {
     fn get(&self, key: &str) -> Option<&str> {
-        self.0.get(key)?.to_str().ok()
+        self.0.get(key).filter(|value| value.len() <= TRACE_HEADER_BYTES_MAX)?.to_str().ok()
     }
 
     fn keys(&self) -> Vec<&str> {
@@ -196,5 +198,24 @@ impl Injector for Headers<'_> {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(key), HeaderValue::try_from(value)) {
             self.0.insert(name, value);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_state_is_left_out_of_the_trace() {
+        let kept = |entries: usize| {
+            let state: Vec<_> = (0..entries).map(|n| format!("k{n}={}", "v".repeat(200))).collect();
+            let mut headers = HeaderMap::new();
+            let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+            headers.insert("traceparent", HeaderValue::from_static(parent));
+            headers.insert("tracestate", state.join(",").parse().unwrap());
+            let context = parent_of(&headers).span().span_context().clone();
+            (context.is_sampled(), context.trace_state().get("k0").is_some())
+        };
+        assert_eq!([2, 3].map(kept), [(true, true), (true, false)]);
     }
 }

@@ -21,14 +21,12 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
+use crate::clients::Observers;
 use crate::grpc::is_grpc;
 use crate::serve::Listener;
 use crate::socket::{Socket, speaks_http2_only};
 
-/// Connections of one listener that are answered at the same time; further ones wait to be accepted. Probes and the first
-/// clients.
-const CONNECTIONS_MAX: usize = 256;
-/// A connection that has not said by then what it speaks is left to the server: it would keep others out. Probes ask at once.
+/// A connection that has not said by then what it speaks is left to the server. Probes ask at once.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 /// The pause after a connection could not be accepted.
 const ACCEPT_RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -41,7 +39,7 @@ const ACCEPT_RETRY_AFTER: Duration = Duration::from_millis(50);
 pub async fn while_waiting<T>(listeners: &[&Listener], why: &str, work: impl Future<Output = T>) -> T {
     tokio::pin!(work);
     // Each by itself: whoever crowds one of them keeps no probe from another.
-    let answering = join_all(listeners.iter().map(|listener| answer_on(listener, why, CONNECTIONS_MAX)));
+    let answering = join_all(listeners.iter().map(|listener| answer_on(listener, why)));
     tokio::select! {
         // What is waited for first: nobody has to be told any more when it is there.
         biased;
@@ -51,17 +49,16 @@ pub async fn while_waiting<T>(listeners: &[&Listener], why: &str, work: impl Fut
     }
 }
 
-/// Answers whoever connects with a listener, up to `connections_max` at the same time.
-async fn answer_on(listener: &Listener, why: &str, connections_max: usize) -> Infallible {
-    let mut connections = FuturesUnordered::new();
+/// Answers whoever connects with a listener. With too many at a time the oldest goes, as on the server's own port for probes.
+async fn answer_on(listener: &Listener, why: &str) -> Infallible {
+    let (places, mut connections) = (Observers::default(), FuturesUnordered::new());
     loop {
-        let room = connections.len() < connections_max;
         tokio::select! {
             // Whoever has been answered makes room.
             biased;
             Some(()) = connections.next() => {}
-            connection = accept(&listener.socket), if room => {
-                connections.push(answer_connection(listener, connection, why));
+            connection = accept(&listener.socket) => {
+                connections.push(places.enter().hold(answer_connection(listener, connection, why)));
             }
         }
     }
@@ -226,36 +223,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_says_nothing_keeps_no_probe_out() {
-        let (listener, address) = listener().await;
-        let probe = async {
-            let _silent = TcpStream::connect(address).await.unwrap();
-            lives(address).await
+    async fn a_crowd_keeps_no_probe_out_and_takes_no_place_on_another_listener() {
+        let [(crowded, address), (free, beside)] = [listener().await, listener().await];
+        let begin = async |address| {
+            let mut client = TcpStream::connect(address).await.unwrap();
+            client.write_all(b"GET /livez HTTP/1.1\r\n").await.unwrap();
+            client
         };
-        tokio::select! {
-            status = probe => assert_eq!(status, StatusCode::OK),
-            _ = answer_on(&listener, "wait", 1) => {}
-        }
-    }
-
-    #[tokio::test]
-    async fn who_crowds_one_listener_keeps_no_probe_from_another() {
-        let [(crowded, address), (free, probed)] = [listener().await, listener().await];
-        let work = async {
-            let mut crowd = Vec::new();
-            for _ in 0..=CONNECTIONS_MAX {
-                let mut client = TcpStream::connect(address).await.unwrap();
-                client.write_all(b"GET /livez HTTP/1.1\r\n").await.unwrap();
-                crowd.push(client);
-            }
-            let status = lives(probed).await;
-            // They all have their places still.
+        let finish = async |client: &mut TcpStream| {
             let mut answer = [0; 12];
-            crowd[0].write_all(b"host: x\r\n\r\n").await.unwrap();
-            crowd[0].read_exact(&mut answer).await.unwrap();
-            (status, answer)
+            client.write_all(b"host: x\r\n\r\n").await.ok()?;
+            client.read_exact(&mut answer).await.ok().map(|_| answer)
         };
-        let (status, answer) = while_waiting(&[&crowded, &free], "wait", work).await;
-        assert_eq!((status, &answer), (StatusCode::OK, b"HTTP/1.1 200"));
+        let work = async {
+            let (mut early, mut crowd) = (begin(beside).await, Vec::new());
+            for _ in 0..300 {
+                crowd.push(begin(address).await);
+            }
+            assert_eq!(lives(address).await, StatusCode::OK);
+            assert_eq!(finish(&mut crowd[0]).await, None, "the oldest has gone");
+            assert_eq!(finish(&mut early).await.as_ref(), Some(b"HTTP/1.1 200"));
+        };
+        while_waiting(&[&crowded, &free], "wait", work).await;
     }
 }

@@ -434,6 +434,8 @@ func TestTheFileIsReadAgain(t *testing.T) {
 	}
 	p.put("permissions.toml", []byte("[reader]\nread = '/registry/pods/'\n"))
 	eventuallyLogged(t, p.store, "reader: read: expected a list of prefixes")
+	p.put("permissions.toml", nil)
+	eventuallyLogged(t, p.store, "it has no entry")
 	if !reads() {
 		t.Error("a wrong file was used")
 	}

@@ -32,7 +32,7 @@ pub(crate) struct Call {
     is_awaited: AtomicBool,
     /// Of what came before the first message.
     head_bytes: usize,
-    /// Of the message that the client sent last.
+    /// Of the largest message that the client has sent: the call keeps the buffer that it was read into.
     request_bytes: AtomicUsize,
     /// Of answers that it has not taken.
     answer_bytes: AtomicUsize,
@@ -199,18 +199,17 @@ impl Call {
     /// too much, unless it is a small one `of_stream`: that would end the stream, and with it watches or leases, whose clients then
     /// ask for far more.
     pub(crate) fn receive(&self, bytes: usize, of_stream: bool) -> Result<(), Status> {
-        let before = self.request_bytes.swap(0, Ordering::Relaxed);
-        self.caller.client().bytes.fetch_sub(before, Ordering::Relaxed);
+        let more = bytes.saturating_sub(self.request_bytes.load(Ordering::Relaxed));
         let client = self.caller.client();
         let is_taken = match of_stream && bytes <= SPARED_BYTES_MAX {
-            true => client.spares(bytes),
-            false => client.has_room(bytes),
+            true => client.spares(more),
+            false => client.has_room(more),
         };
         if !is_taken {
             return Err(self.caller.refuse());
         }
-        self.caller.client().bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.request_bytes.store(bytes, Ordering::Relaxed);
+        client.bytes.fetch_add(more, Ordering::Relaxed);
+        self.request_bytes.fetch_add(more, Ordering::Relaxed);
         Ok(())
     }
 

@@ -104,6 +104,8 @@ fn bytes_are_bounded_and_given_back() {
     call.receive(60, false).unwrap();
     assert!(caller.begin_call(0).unwrap().receive(41, false).is_err());
     call.receive(90, false).unwrap();
+    // The buffer stays as large as it is.
+    call.receive(0, true).unwrap();
     // An answer may go beyond, but nothing new begins then.
     call.answer(20);
     assert!(caller.begin_call(0).is_err());

@@ -2,10 +2,13 @@
 //! of them may be under way before the first answer counts.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use http::Extensions;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use model::{Op, Txn};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, TryAcquireError};
+use tracing::warn;
 
 use super::Caller;
 
@@ -20,6 +23,10 @@ const PIECES_AHEAD_MAX: usize = 32;
 const LARGE_ANSWER_BYTES_MIN: usize = 16 << 10;
 /// The larger ones to transactions and reads of one key have so many together, until they are sent; or there is only one.
 const LARGE_ANSWERS_BYTES_MAX: u32 = 64 << 20;
+/// A transaction with no more conditions and operations than these needs no room for them.
+const FEW_OPERATIONS_MAX: usize = 64;
+/// The others have so many together; or there is only one. Each takes some 200 bytes, and may have been sent in four.
+const OPERATIONS_MAX: u32 = 1 << 19;
 
 /// The turns of one client, or those of all clients of another server: an extension of the calls on its connection. Each is given in the order of asking.
 pub(crate) struct Turns {
@@ -28,6 +35,9 @@ pub(crate) struct Turns {
     pieces_ahead: Arc<Semaphore>,
     /// A permit for each byte.
     large_answers: Arc<Semaphore>,
+    /// A permit for each condition and operation.
+    operations: Semaphore,
+    refused_transactions: AtomicUsize,
 }
 
 /// The room that a large answer takes, until the last clone is dropped.
@@ -43,6 +53,8 @@ impl Default for Turns {
             page_reads: Semaphore::new(PAGE_READS_MAX),
             pieces_ahead: Arc::new(Semaphore::new(PIECES_AHEAD_MAX)),
             large_answers: Arc::new(Semaphore::new(LARGE_ANSWERS_BYTES_MAX as usize)),
+            operations: Semaphore::new(OPERATIONS_MAX as usize),
+            refused_transactions: AtomicUsize::new(0),
         }
     }
 }
@@ -72,12 +84,35 @@ impl Turns {
         self.pieces_ahead.clone().try_acquire_owned().ok()
     }
 
+    /// Room for a transaction while it is under way, if it needs any. Nobody waits for that: it is in memory already.
+    pub(crate) fn transaction(&self, txn: &Txn) -> Result<Option<SemaphorePermit<'_>>, TryAcquireError> {
+        let count = operations_of(txn);
+        let permits = u32::try_from(count).unwrap_or(u32::MAX).min(OPERATIONS_MAX);
+        let room =
+            (count > FEW_OPERATIONS_MAX).then(|| self.operations.try_acquire_many(permits)).transpose();
+        if room.is_err() && (self.refused_transactions.fetch_add(1, Ordering::Relaxed) + 1).is_power_of_two()
+        {
+            warn!(
+                operations = count,
+                "large transactions are refused: with those that their client has under way, or all clients of \
+                 another server, they have more than {OPERATIONS_MAX} operations"
+            );
+        }
+        room
+    }
+
     /// Waits until there is room for an answer with so many bytes of values.
     pub(crate) async fn answer(&self, bytes: usize) -> AnswerRoom {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(LARGE_ANSWERS_BYTES_MAX);
         let permits = self.large_answers.clone().acquire_many_owned(bytes).await.expect("nobody closes it");
         AnswerRoom { _permits: Arc::new(permits) }
     }
+}
+
+/// Conditions and operations, at every depth.
+fn operations_of(txn: &Txn) -> usize {
+    let of = |op: &Op| if let Op::Txn(nested) = op { 1 + operations_of(nested) } else { 1 };
+    txn.compares.len() + txn.success.iter().chain(&txn.failure).map(of).sum::<usize>()
 }
 
 impl AnswerRoom {

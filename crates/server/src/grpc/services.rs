@@ -98,6 +98,9 @@ pub(super) fn answered(answer: Result<Response<Body>, Infallible>) -> Response<B
     }
 }
 
+/// A question of reflection names a file or a symbol. Its answer repeats it twice, and some answers wait that nobody counts.
+const REFLECTION_BYTES_MAX: usize = 4 << 10;
+
 fn reflection() -> tonic::service::Routes {
     let configured = || {
         tonic_reflection::server::Builder::configure()
@@ -106,7 +109,8 @@ fn reflection() -> tonic::service::Routes {
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let readable = "descriptors made by the compiler can be read";
-    let v1 = configured().build_v1().expect(readable);
-    let v1alpha = configured().build_v1alpha().expect(readable);
+    let v1 = configured().build_v1().expect(readable).max_decoding_message_size(REFLECTION_BYTES_MAX);
+    let v1alpha =
+        configured().build_v1alpha().expect(readable).max_decoding_message_size(REFLECTION_BYTES_MAX);
     tonic::service::Routes::new(v1).add_service(v1alpha).prepare()
 }

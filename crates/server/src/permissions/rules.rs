@@ -42,6 +42,12 @@ impl Rules {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             format!("line {}: {}", 1 + before.matches('\n').count(), error.message())
         })?;
+        if table.is_empty() {
+            // As a file is for a moment while it is written anew, and for good when that has failed.
+            return Err(format!(
+                "it has no entry; if nobody is to read or write, say so with [\"{EVERYBODY}\"] alone"
+            ));
+        }
         let rights = table.into_iter().map(|(name, value)| match value {
             Value::Table(entry) => Ok((name.clone(), Arc::new(rights(&name, entry)?))),
             _ => Err(format!("{name}: expected a table, [\"a client's name\"]")),

@@ -42,6 +42,11 @@ impl KvService {
     ) -> Result<(TxnOutcome, Option<AnswerRoom>), Status> {
         let backend = &self.0;
         backend.access(extensions).run(&txn, &backend.store.keys)?;
+        let turns = Turns::of(extensions);
+        let _room = turns.map(|turns| turns.transaction(&txn)).transpose().map_err(|_| {
+            backend.metrics.clients.refused_calls.inc();
+            EtcdError::RequestTooManyRequests
+        })?;
         backend.hot.txn(&txn);
         if !brings_little(&txn) {
             own_task().await;
@@ -50,7 +55,6 @@ impl KvService {
             backend.check_keys(&txn)?;
             backend.admit(cost_bytes(&txn)).await?;
         }
-        let turns = Turns::of(extensions);
         let proposal = backend.metrics.proposal_pending();
         // Pinned here: a future that is handed on takes its room twice.
         let answered = backend.within_timeout(pin!(carry_out(&backend.store.keys, txn, turns))).await;

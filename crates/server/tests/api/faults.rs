@@ -84,6 +84,29 @@ async fn a_write_that_takes_too_long_times_out_and_may_happen_later() {
     server.stop().await;
 }
 
+#[tokio::test]
+async fn transactions_that_wait_are_bounded_by_their_operations_however_few_bytes_these_came_in() {
+    use proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
+
+    let (server, engine) = faulty().await;
+    let nest = |txn: TxnRequest, _| {
+        let ops = vec![RequestOp { request: Some(Request::RequestTxn(txn)) }; 33];
+        TxnRequest { compare: Vec::new(), success: ops.clone(), failure: ops }
+    };
+    // 290,000 of them in little more than a megabyte.
+    let mut large = (0..3).fold(TxnRequest::default(), nest);
+    large.success.push(RequestOp { request: Some(Request::RequestPut(put_of("a", "1"))) });
+    let held = engine.hold_next_commit();
+    let (mut kv, request) = (server.kv().max_decoding_message_size(usize::MAX), large.clone());
+    let first = tokio::task::spawn(async move { kv.txn(request).await });
+    held.reached().await;
+    assert_eq!(refused(server.kv().txn(large.clone()).await).1, "etcdserver: too many requests");
+    held.release();
+    first.await.unwrap().unwrap();
+    server.kv().max_decoding_message_size(usize::MAX).txn(large).await.unwrap();
+    server.stop().await;
+}
+
 /// Waits until the metrics have all these lines.
 async fn counted(server: &TestServer, lines: &[&str]) {
     eventually(|| async {
