@@ -14,10 +14,11 @@ use base::{PlantedBug, is_found_by};
 use clients::{get, pause, put, wanting_a_leader};
 use cluster::Cluster;
 use members::{Member, PATIENT, members};
+use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::watch_client::WatchClient;
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest};
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, MemberListRequest, RangeRequest};
 use proxy::start_behind_proxy_with;
 use rustix::process::Signal;
 
@@ -63,6 +64,10 @@ async fn a_leader_that_cannot_see_that_it_was_replaced_ends_the_watches_that_ask
     }
     assert_eq!(watch.message().await.unwrap_err().message(), "etcdserver: no leader");
     assert_eq!(blind.metric("etcd_server_has_leader"), Some(0));
+    // Nor does it tell clients that it is the only one.
+    let mut client = ClusterClient::new(blind.connect().await);
+    let listed = client.member_list(MemberListRequest { linearizable: true }).await;
+    assert_eq!(listed.unwrap_err().code(), tonic::Code::Unavailable);
 }
 
 /// A renewal would wait there for longer than many a lease lasts.

@@ -593,6 +593,10 @@ async fn a_watch_that_wants_a_leader_ends_where_none_is_reached() {
     let no_leader = |status: Status| assert_eq!(status.message(), "etcdserver: no leader");
     no_leader(ends.message().await.unwrap_err());
     no_leader(client.watch(wanting_a_leader(tokio_stream::pending())).await.unwrap_err());
+    let read = RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() };
+    no_leader(KvClient::new(channel.clone()).range(wanting_a_leader(read)).await.unwrap_err());
+    let renewals = wanting_a_leader(tokio_stream::pending());
+    no_leader(LeaseClient::new(channel.clone()).lease_keep_alive(renewals).await.unwrap_err());
     assert!(patient.message().now_or_never().is_none(), "who has not asked for that waits");
     proxy.heal(1);
     while client.watch(wanting_a_leader(tokio_stream::pending())).await.is_err() {

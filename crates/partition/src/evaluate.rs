@@ -179,7 +179,12 @@ fn choose(
     for compare in &txn.compares {
         budget.spend(present.index, &compare.range, usize::MAX)?;
     }
+    let needed = needs.len();
     let chosen = txn.compares.iter().all(|compare| holds(compare, present, needs));
+    if needs.len() > needed {
+        // The choice is open, and a branch that will not run must neither have values read nor fail the transaction.
+        return Ok(());
+    }
     path.push(chosen);
     for op in branch_of(txn, chosen) {
         if let Op::Txn(nested) = op {

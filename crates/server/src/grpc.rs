@@ -29,7 +29,7 @@ use crate::peer::packed::ForMembers;
 use crate::peer::remote::MESSAGE_BYTES_MAX;
 use crate::peer::service::PeerService;
 use calls::Calls;
-pub(crate) use calls::code_of;
+pub(crate) use calls::{code_of, wants_leader};
 pub(crate) use direct::is_direct;
 pub(crate) use pieces::{Offered, Pieces};
 pub(crate) use request_body::RequestBody;

@@ -18,13 +18,10 @@ use watch::{Hub, Session};
 
 use crate::backend::Backend;
 use crate::clients::Caller;
-use crate::error::EtcdError;
+use crate::grpc::wants_leader;
 use driver::Driver;
 pub use history::{PartitionHistory, hub_of};
 use permits::Permits;
-
-/// What a client says in the metadata of a call that is to fail where nobody leads.
-const HAS_LEADER: &str = "hasleader";
 
 /// The watch service.
 pub(crate) struct WatchService {
@@ -53,11 +50,8 @@ impl Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = request.extensions().get::<Arc<Caller>>().cloned();
         // kube-apiserver's watches say so: on a server that is cut off they would miss what happens.
-        let wants_leader = request.metadata().get(HAS_LEADER).is_some_and(|said| said == "true");
-        let leaderless = self.backend.peers.as_ref().filter(|_| wants_leader).map(|peers| peers.leaderless());
-        if leaderless.as_ref().is_some_and(|leaderless| leaderless.borrow().is_so()) {
-            return Err(EtcdError::NoLeader.into());
-        }
+        let peers = self.backend.peers.as_ref().filter(|_| wants_leader(request.metadata().as_ref()));
+        let leaderless = peers.map(|peers| peers.leaderless());
         let permits = Permits::new(self.backend.clone(), request.extensions().clone());
         let client = caller.as_ref().map(|caller| caller.label()).unwrap_or_default();
         let session = Session::of_client(self.hub.clone(), self.history.clone(), client.into());

@@ -60,6 +60,10 @@ async fn a_value_that_is_compared_often_counts_once_and_too_many_values_are_refu
     assert!(!machine.txn(Txn { compares, ..Txn::default() }).await.unwrap().branch.succeeded);
     let machine = with_keys(65, &"v".repeat(4 << 20)).await;
     let compares = vec![values_are_empty(KeyRange::all())];
+    let not_run = Op::Txn(Txn { compares: compares.clone(), ..Txn::default() });
+    let first = vec![values_are_empty(KeyRange::single(&key("0")))];
+    let around = Txn { compares: first, success: vec![not_run], ..Txn::default() };
+    assert!(!machine.txn(around).await.unwrap().branch.succeeded);
     assert!(matches!(machine.txn(Txn { compares, ..Txn::default() }).await, Err(TxnFailure::TooDear(_))));
 }
 

@@ -1,10 +1,11 @@
 //! Where calls are carried out: here, by whoever leads, or by the owner of the keys.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::FutureExt;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tonic_health::server::HealthReporter;
@@ -14,6 +15,7 @@ use super::MESSAGE_OVERHEAD_BYTES;
 use super::response_body::Counted;
 use super::services::{Answering, Services, answered};
 use crate::backend::Backend;
+use crate::error::EtcdError;
 use crate::peer::forward::{
     Forwarded, Forwarding, body_bytes_max, forwarded_service, is_endless, is_forwarded, is_keyed,
 };
@@ -41,6 +43,9 @@ impl Calls {
     /// Has a client's call carried out.
     pub(super) fn carry_out<'a>(&'a self, service: &'a str, request: Request<Body>) -> Answering<'a> {
         match &self.backend.peers {
+            Some(peers) if wants_leader(request.headers()) && peers.leaderless().borrow().is_so() => {
+                Box::pin(ready(Ok(Status::from(EtcdError::NoLeader).into_http())))
+            }
             Some(peers) if is_carried_elsewhere(request.uri().path(), peers) => {
                 Box::pin(self.forward(peers, service, request).map(Ok))
             }
@@ -104,6 +109,11 @@ impl ForMembers for Calls {
         let code = code_of(&response);
         response.map(|body| Body::new(counted.around(body, code, None)))
     }
+}
+
+/// Whether a call is to fail where nobody leads, rather than wait: clientv3's `WithRequireLeader`.
+pub(crate) fn wants_leader(headers: &HeaderMap) -> bool {
+    headers.get("hasleader").is_some_and(|said| said == "true")
 }
 
 /// The code of a call that has ended with its headers.

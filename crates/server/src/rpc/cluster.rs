@@ -52,6 +52,10 @@ impl Cluster for ClusterService {
         let members = match &backend.peers {
             Some(peers) => {
                 let live = all_members(peers, backend.clock.as_ref()).await;
+                // Nobody is heard by one that was replaced, and clients that sync their endpoints would keep only that one.
+                if request.get_ref().linearizable {
+                    backend.confirm().await?;
+                }
                 live.into_iter().map(|member| listed(backend.store.cluster_id, member)).collect()
             }
             None => vec![alone(&backend.config)],
