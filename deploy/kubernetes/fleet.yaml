@@ -147,8 +147,6 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  # Clients and the other servers learn the new address of one that is back before the next one goes.
-  minReadySeconds: 35
   selector:
     matchLabels:
       app.kubernetes.io/name: orlop
@@ -267,6 +265,9 @@ spec:
             httpGet:
               path: /readyz
               port: metrics
+            # Clients and the other servers learn the new address of one that is back before the next one goes. Not by
+            # minReadySeconds: evictions do not heed that, nor do updates of parallel pods in some versions (kubernetes#119234).
+            initialDelaySeconds: 35
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3

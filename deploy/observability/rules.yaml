@@ -93,6 +93,13 @@ groups:
         annotations:
           summary: "The engine of {{ $labels.instance }} does not take {{ $value | humanizePercentage }} of the batches"
           description: "Writes wait or fail. Embedded: look at the disk. TiKV: look at PD and the stores."
+      - alert: OrlopEngineHangs
+        expr: orlop_engine_silence_seconds{job=~".*orlop.*"} > 60
+        labels:
+          severity: critical
+        annotations:
+          summary: "The engine of {{ $labels.instance }} has answered no write for {{ $value | humanizeDuration }}"
+          description: "Writes time out, and may still happen. Embedded: look at the disk. TiKV: look at PD and the stores."
       - alert: OrlopDataDamaged
         # TiKV reads a damaged record without complaint: its checksum is compared afterwards. With the alarm every write has this code.
         expr: |
@@ -127,7 +134,7 @@ groups:
       - alert: OrlopQuotaNearlyUsed
         expr: |
           etcd_mvcc_db_total_size_in_bytes{job=~".*orlop.*"}
-            / (etcd_server_quota_backend_bytes{job=~".*orlop.*"} > 0)
+            / etcd_server_quota_backend_bytes{job=~".*orlop.*"}
             > 0.8
         for: 10m
         labels:

@@ -145,6 +145,17 @@ func TestAUsedUpQuotaIsAnAlertUntilTheAlarmIsDisarmed(t *testing.T) {
 	expect("without the alarm", false)
 }
 
+// The expression is that of etcdDatabaseQuotaLowSpace in etcd's mixin, which is critical.
+func TestAStoreWithoutAQuotaIsNotFullForEtcdsAlert(t *testing.T) {
+	lowSpace := query{where: "etcd's alert", expression: "etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes * 100 > 95"}
+	for quota, want := range map[string]bool{"0": false, "1": true} {
+		store := harness.StartOrlop(t, harness.Flags("--quota-backend-bytes", quota))
+		if now(t, store).fires(t, lowSpace, begin) != want {
+			t.Errorf("with a quota of %s it fires: %v", quota, !want)
+		}
+	}
+}
+
 // now is what Prometheus has of a server that it has scraped once, but for histograms.
 func now(t *testing.T, store *harness.Store) scraped {
 	t.Helper()
@@ -271,6 +282,8 @@ func TestWhatOneSeriesAloneTellsIsAnAlert(t *testing.T) {
 		{"calls that work", "OrlopDataDamaged", "grpc_server_handled_total", []string{"grpc_code", "OK"}, at + 1, every(5), false},
 		{"no collection works", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(1), true},
 		{"one has failed", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(20), false},
+		{"a disk that hangs", "OrlopEngineHangs", "orlop_engine_silence_seconds", nil, at + 1, steady(90), true},
+		{"a slow commit", "OrlopEngineHangs", "orlop_engine_silence_seconds", nil, at + 1, steady(3), false},
 		{"the alarm", "OrlopCorruptAlarm", "orlop_alarms", []string{"alarm", "CORRUPT"}, at + 1, steady(1), true},
 		{"no alarm", "OrlopCorruptAlarm", "orlop_alarms", []string{"alarm", "CORRUPT"}, at + 1, steady(0), false},
 	} {

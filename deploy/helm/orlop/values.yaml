@@ -9,7 +9,7 @@ keyPrefix: ""
 
 # Where the keys of a new store are split into partitions, which the servers share: keys separated by commas, or `kubernetes` for
 # events, leases, nodes, pods and the rest. Empty: one partition, with no gaps between revisions, until it is split. A store that
-# exists keeps its partitions, also the one of an import or a restore. `orlop export` takes several only while no server runs.
+# exists keeps its partitions; an import or a restore has a flag of its own for them. `orlop export` takes several only while no server runs.
 initialPartitionSplits: kubernetes
 
 # What things are called: by the release and the chart, when both are empty.
@@ -53,13 +53,14 @@ permissions: ""
 # Further flags of the server, such as --log-level=debug.
 extraArgs: []
 
-# What the servers listen on: "[::]" where pods have IPv6 addresses only.
+# What the servers listen on: "[::]" where a pod's first address is IPv6, also if it has one of IPv4 too.
 listenAddress: 0.0.0.0
 clusterDomain: cluster.local
 
-# For how long an update waits behind each server. Longer than the cluster's DNS remembers an address (30 s as kubeadm sets CoreDNS
-# up), or a server that the others do not find yet may be the next leader.
-minReadySeconds: 35
+# For how long a server that has started does not count as ready, so that an update or a drain waits before it takes the next one.
+# Longer than the cluster's DNS remembers an address (30 s as kubeadm sets CoreDNS up), or a server that the others do not find yet
+# may be the next leader. It serves under its own name meanwhile, but not behind the service. A single server does not wait.
+readinessDelaySeconds: 35
 
 # Memory: all keys are in it, the values' cache and the history (64 MiB each, flags --cache-bytes and --history-bytes), and
 # what requests take: up to --max-inflight-bytes-per-client (512 MiB) for each client's address, with no bound on their sum. There is
@@ -93,6 +94,8 @@ networkPolicy:
   # Where PD and TiKV are. Empty: anywhere, on the ports below.
   tikv: []
   tikvPorts: [2379, 20160]
+  # What else the servers may reach, such as a collector of traces: NetworkPolicyEgressRules.
+  extraEgress: []
 
 # For the Prometheus Operator, whose definitions have to be installed.
 serviceMonitor:

@@ -101,6 +101,14 @@ func TestValuesThatCannotBeMeantAreRefusedByName(t *testing.T) {
 	}
 }
 
+// TestAFleetCanBeStoppedByItsValues, as before a restore: Helm 4 refuses to take back what kubectl has scaled.
+func TestAFleetCanBeStoppedByItsValues(t *testing.T) {
+	files, err := chart.Render(map[string]any{"pdEndpoints": []any{"pd:2379"}, "replicas": 0})
+	if err != nil || !strings.Contains(files["orlop/templates/statefulset.yaml"], "replicas: 0\n") {
+		t.Errorf("%v: %s", err, files["orlop/templates/statefulset.yaml"])
+	}
+}
+
 // TestNotesNameEveryEndpointAndWhatIsOpen: what is told after an installation.
 func TestNotesNameEveryEndpointAndWhatIsOpen(t *testing.T) {
 	values, err := chart.Sets[1].Values()

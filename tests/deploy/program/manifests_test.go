@@ -137,6 +137,17 @@ func TestAServerHasTheTimeToDrain(t *testing.T) {
 	}
 }
 
+// TestTheNextServerGoesWhenDNSHasForgottenTheLast: being ready is what both updates and evictions wait for.
+func TestTheNextServerGoesWhenDNSHasForgottenTheLast(t *testing.T) {
+	const rememberedSeconds = 30
+	for _, set := range chart.Sets {
+		probe := statefulSet(t, set).Spec.Template.Spec.Containers[0].ReadinessProbe
+		if probe.InitialDelaySeconds <= rememberedSeconds {
+			t.Errorf("%s: ready after %d s", set.Name, probe.InitialDelaySeconds)
+		}
+	}
+}
+
 // TestProbesAreAnsweredAsTheyShould: a server without its TiKV lives and is not ready; one with its store is.
 func TestProbesAreAnsweredAsTheyShould(t *testing.T) {
 	container, args := container(t, chart.Sets[1])

@@ -96,7 +96,7 @@ func TestTheUnitKeepsItsPromises(t *testing.T) {
 		t.Errorf("the example does not keep its data in %s, and the unit can write nowhere else", state)
 	}
 	for name, value := range map[string]string{
-		"Type": "exec", "User": "orlop", "ProtectSystem": "strict", "NoNewPrivileges": "yes",
+		"Type": "exec", "Restart": "always", "User": "orlop", "ProtectSystem": "strict", "NoNewPrivileges": "yes",
 		"CapabilityBoundingSet": "", "RestartPreventExitStatus": "64", "StartLimitIntervalSec": "0",
 	} {
 		if got := settings(unit, name); !slices.Equal(got, []string{value}) {

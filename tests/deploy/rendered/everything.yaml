@@ -91,6 +91,8 @@ spec:
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: tikv
+    - ports:
+      - port: 4317
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -238,8 +240,6 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  # Clients and the other servers learn the new address of one that is back before the next one goes.
-  minReadySeconds: 65
   selector:
     matchLabels:
       app.kubernetes.io/name: store
@@ -319,7 +319,7 @@ spec:
             - --name=$(POD_NAME)
             - --engine=tikv
             - --pd-endpoints=pd-0.pd.tikv:2379,pd-1.pd.tikv:2379,pd-2.pd.tikv:2379
-            - --key-prefix=cluster-a/
+            - "--key-prefix=cluster-a:"
             - "--initial-partition-splits=/registry/leases/,/registry/pods/"
             - --listen-client-urls=https://[::]:2379
             - --advertise-client-urls=https://$(POD_NAME).store-a-peers.orlop.svc.cluster.example:2379
@@ -377,6 +377,9 @@ spec:
             httpGet:
               path: /readyz
               port: metrics
+            # Clients and the other servers learn the new address of one that is back before the next one goes. Not by
+            # minReadySeconds: evictions do not heed that, nor do updates of parallel pods in some versions (kubernetes#119234).
+            initialDelaySeconds: 65
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3

@@ -27,6 +27,7 @@ pub(crate) struct ServerMetrics {
     pub(crate) undetermined: Counter,
     alarms: Family<[(&'static str, &'static str); 1], Gauge>,
     quota_bytes: UnsignedGauge,
+    engine_silence_secs: UnsignedGauge,
     total_bytes: UnsignedGauge,
     live_bytes: UnsignedGauge,
     keys: Gauge,
@@ -81,7 +82,11 @@ impl ServerMetrics {
             registry.register(format!("etcd_{name}"), help, gauge.clone());
         }
         let sizes = [
-            ("server_quota_backend_bytes", "The quota, 0 for none", &server.quota_bytes),
+            (
+                "server_quota_backend_bytes",
+                "The quota; 2^63 - 1 for none, as etcd's alerts divide by it",
+                &server.quota_bytes,
+            ),
             (
                 "mvcc_db_total_size_in_bytes",
                 "What the engine occupies; on TiKV what this process has written since its start",
@@ -98,6 +103,8 @@ impl ServerMetrics {
         registry.register("etcd_server_proposals_failed", help, server.proposals_failed.clone());
         let help = "The newest compacted revision below which this server has deleted what was freed; -1 for none, and unless it leads";
         registry.register("orlop_reclaimed_revision", help, server.reclaimed_revision.clone());
+        let help = "For how long the engine has answered no commit though some are under way: one that hangs is counted nowhere else";
+        registry.register("orlop_engine_silence_seconds", help, server.engine_silence_secs.clone());
         let help = "1 for the version of etcd's API that is served";
         registry.register("etcd_server_version", help, server.version.clone());
         registry.register("etcd_server_id", "1 for the id of this member", server.id.clone());
@@ -158,7 +165,11 @@ impl ServerMetrics {
             let is_raised = backend.store.system.is_raised(alarm);
             self.alarms.get_or_create(&[("alarm", alarm_name(alarm))]).set(is_raised.into());
         }
-        self.quota_bytes.set(backend.config.quota_backend_bytes);
+        self.quota_bytes.set(match backend.config.quota_backend_bytes {
+            0 => i64::MAX.unsigned_abs(),
+            bytes => bytes,
+        });
+        self.engine_silence_secs.set(backend.metrics.engine_silence(backend.clock.now()).as_secs());
         let usage = backend.engine.usage();
         self.total_bytes.set(usage.total_bytes);
         self.live_bytes.set(usage.live_bytes);

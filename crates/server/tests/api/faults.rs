@@ -135,6 +135,8 @@ async fn an_engine_that_answers_no_write_makes_the_server_unready_and_is_no_reas
     assert_eq!(server.get("/livez").await.0, "HTTP/1.1 200 OK");
     assert_eq!(refused(put.await.unwrap()).1, "etcdserver: request timed out");
     counted(&server, &["etcd_server_proposals_failed_total 1", "orlop_writes_undetermined_total 1"]).await;
+    let silence = server.config.request_timeout.as_secs() + 1;
+    counted(&server, &[&format!("orlop_engine_silence_seconds {silence}")]).await;
     held.release();
     eventually(|| async { (server.get("/readyz").await.0 == "HTTP/1.1 200 OK").then_some(()) }).await;
     server.stop().await;

@@ -80,7 +80,7 @@ async fn metrics_have_etcds_names() {
         "etcd_server_proposals_applied_total 2",
         "etcd_server_proposals_pending 0",
         "etcd_server_proposals_failed_total 0",
-        "etcd_server_quota_backend_bytes 0",
+        "etcd_server_quota_backend_bytes 9223372036854775807",
         "etcd_server_version{server_version=\"3.7.3\"} 1",
         "etcd_mvcc_put_total 1",
         "etcd_mvcc_delete_total 0",

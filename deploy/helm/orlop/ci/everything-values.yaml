@@ -1,6 +1,6 @@
 # Every value differs from the chart's own.
 pdEndpoints: [pd-0.pd.tikv:2379, pd-1.pd.tikv:2379, pd-2.pd.tikv:2379]
-keyPrefix: cluster-a/
+keyPrefix: "cluster-a:"
 initialPartitionSplits: /registry/leases/,/registry/pods/
 nameOverride: store
 fullnameOverride: store-a
@@ -18,7 +18,7 @@ permissions: |
 extraArgs: [--log-level=debug, --cache-bytes=268435456]
 listenAddress: "[::]"
 clusterDomain: cluster.example
-minReadySeconds: 65
+readinessDelaySeconds: 65
 resources:
   requests: {cpu: "4", memory: 16Gi}
   limits: {memory: 16Gi}
@@ -30,6 +30,7 @@ networkPolicy:
   metrics: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
   tikv: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: tikv}}}]
   tikvPorts: [2379, 20160, 20161]
+  extraEgress: [{ports: [{port: 4317}]}]
 serviceMonitor: {enabled: true, interval: 15s, labels: {release: prometheus}}
 preStopSeconds: 10
 terminationGracePeriodSeconds: 30

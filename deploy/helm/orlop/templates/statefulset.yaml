@@ -22,8 +22,6 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  # Clients and the other servers learn the new address of one that is back before the next one goes.
-  minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
     matchLabels:
       {{- include "orlop.selector" . | nindent 6 }}
@@ -106,7 +104,7 @@ spec:
             - --engine=tikv
             - --pd-endpoints={{ join "," .Values.pdEndpoints }}
             {{- with .Values.keyPrefix }}
-            - --key-prefix={{ . }}
+            - {{ printf "--key-prefix=%s" . | quote }}
             {{- end }}
             - {{ .Values.initialPartitionSplits | default "none" | printf "--initial-partition-splits=%s" | quote }}
             - --listen-client-urls={{ include "orlop.client-scheme" . }}://{{ .Values.listenAddress }}:2379
@@ -174,6 +172,11 @@ spec:
             httpGet:
               path: /readyz
               port: metrics
+            {{- if or .Values.autoscaling.enabled (gt (int .Values.replicas) 1) }}
+            # Clients and the other servers learn the new address of one that is back before the next one goes. Not by
+            # minReadySeconds: evictions do not heed that, nor do updates of parallel pods in some versions (kubernetes#119234).
+            initialDelaySeconds: {{ .Values.readinessDelaySeconds }}
+            {{- end }}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
