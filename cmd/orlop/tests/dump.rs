@@ -120,6 +120,16 @@ fn a_value_is_decoded_from_a_file_also_with_an_end_of_line_behind_it() {
     assert!(text(&missing.stderr).contains("value.gone cannot be read: "), "{}", text(&missing.stderr));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn under_a_wrong_prefix_a_key_does_not_seem_absent() {
+    let temp = tempfile::tempdir().unwrap();
+    written(temp.path()).await;
+    let dir = temp.path().display().to_string();
+    let refused = output(&["dump", "--data-dir", &dir, "--key-prefix=blue/", "--key=/r/a"], &[]);
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(text(&refused.stderr).contains("no store under the key prefix \"blue/\""), "{refused:?}");
+}
+
 #[test]
 fn what_holds_no_store_cannot_be_dumped_and_a_wrong_flag_is_refused() {
     let temp = tempfile::tempdir().unwrap();

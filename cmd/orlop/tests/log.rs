@@ -121,6 +121,9 @@ async fn a_value_that_a_compaction_freed_is_told_to_be_gone() {
     let kept = lines.iter().find(|line| line.starts_with("{\"type\":\"revision\",\"revision\":3,")).unwrap();
     assert!(kept.contains("\"value\":null,\"value_gone\":\"compacted\""), "{kept}");
     assert!(lines.iter().any(|line| line.contains("{\"kind\":\"compacted\",\"revision\":5}")));
+    let part = output(&["log", &format!("--data-dir={}", temp.path().display()), "--from=2"], &[]);
+    assert!(text(&part.stderr).contains("revisions up to 5 may be missing"), "{part:?}");
+    assert!(log(temp.path(), &["--from=6"]).is_empty());
 }
 
 #[test]

@@ -93,6 +93,10 @@ async fn a_store_is_split_while_it_is_written_and_is_the_same_after_a_crash() {
     let data_dir = format!("--data-dir={}", dir.path().display());
     let checked = output(&["check", &data_dir], &[]);
     assert_eq!(checked.status.code(), Some(0), "{}{}", text(&checked.stdout), text(&checked.stderr));
+    let dumped = succeeded(&output(&["dump", &data_dir, "--kind=meta", "-o", "json"], &[]));
+    for (id, start, _) in expected {
+        assert!(dumped.contains(&format!(r#"{{"partition":{id},"start":"{start}"}}"#)), "{dumped}");
+    }
 }
 
 #[tokio::test]

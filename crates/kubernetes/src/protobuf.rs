@@ -91,6 +91,8 @@ pub(crate) fn describe(envelope: &[u8]) -> Node {
         entries.push(("apiVersion", Node::text(api_version)));
         entries.push(("kind", Node::text(kind)));
     }
+    // What follows its metadata may be a secret's data, and is not shown because those are odd.
+    let is_protobuf = content_type.is_empty() || content_type.ends_with("protobuf");
     let given = [("contentEncoding", content_encoding), ("contentType", content_type)];
     entries.extend(
         given.into_iter().filter(|(_, text)| !text.is_empty()).map(|(n, text)| (n, Node::text(text))),
@@ -98,6 +100,7 @@ pub(crate) fn describe(envelope: &[u8]) -> Node {
     match Object::decode(raw.as_slice()) {
         Ok(Object { metadata: Some(metadata) }) => entries.push(("metadata", of_metadata(metadata))),
         Ok(Object { metadata: None }) => {}
+        Err(_) if is_protobuf => entries.push(("metadata", Node::text("cannot be read"))),
         Err(_) => entries.push(("content", plain(&raw))),
     }
     entries.push(("bytes", Node::number(raw.len() as u64)));

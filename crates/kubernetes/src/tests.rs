@@ -88,6 +88,14 @@ fn the_bytes_of_an_api_server_are_read() {
 }
 
 #[test]
+fn metadata_that_cannot_be_read_do_not_bring_the_rest_to_light() {
+    let raw = b"\n\x03\n\x01\xff\x12\x06secret".to_vec();
+    let value = [MAGIC, &Envelope { raw, ..Envelope::default() }.encode_to_vec()].concat();
+    let expected = "encoding: \"kubernetes protobuf\"\nmetadata: \"cannot be read\"\nbytes: 13\n";
+    assert_eq!(describe(&value).to_yaml(), expected);
+}
+
+#[test]
 fn what_is_not_protobuf_is_told_as_what_it_is() {
     for (value, expected) in [
         (&b"hello"[..], "encoding: \"text\"\ntext: \"hello\"\n"),

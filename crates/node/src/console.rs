@@ -71,7 +71,8 @@ pub fn fail(log: LogConfig, reason: &dyn Display) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn say(line: impl Display) {
+/// Says a line beside what a command prints.
+pub(crate) fn say(line: impl Display) {
     // With standard error closed there is nobody left to tell.
     let _ = writeln!(std::io::stderr().lock(), "orlop: {line}");
 }

@@ -116,6 +116,8 @@ enum DumpFailure {
     Store(#[from] StoreFailure),
     #[error("{0}")]
     Read(#[from] ReadError),
+    #[error("{place}: there is no store under the key prefix {prefix:?}")]
+    Absent { place: String, prefix: String },
     #[error("--key: a key has at least one byte")]
     EmptyKey,
     #[error("{} cannot be read: {source}", .file.as_ref().map_or("standard input".into(), |it| it.display().to_string()))]
@@ -178,6 +180,14 @@ fn print_node(out: &mut impl Write, node: &Node, output: Output) -> std::io::Res
 async fn dump(arguments: &DumpArguments) -> Result<u64, DumpFailure> {
     let range = arguments.range()?;
     let view = arguments.store.view().await?;
+    // By any record: a store that is damaged or unfinished is what one wants to look into.
+    let Span { start, end } = view.space.all_records();
+    if view.snapshot.first(KeySpan { start, end: Some(end) }, Direction::Forward, false).await?.is_none() {
+        return Err(DumpFailure::Absent {
+            place: arguments.store.place(),
+            prefix: view.space.prefix().to_owned(),
+        });
+    }
     let mut damaged = 0;
     let mut out = BufWriter::new(std::io::stdout().lock());
     for kind in arguments.kinds() {

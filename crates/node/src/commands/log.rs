@@ -14,6 +14,7 @@ use model::{Change, Revision};
 use partition::{LogItem, LogReader};
 
 use super::store::{StoreArguments, runtime};
+use crate::console;
 use failure::LogCommandFailure;
 use lines::{Line, SlotFacts};
 
@@ -38,7 +39,7 @@ Each line is one JSON object, and its `type` says what of:
 First come all lines of the partitions that have the keys, in the order of revisions, then those of partition 0, the system
 partition: the two have no common order. A revision that changed several partitions has a line for each. Where servers write
 several partitions meanwhile, what is newest may lack a revision that another partition is about to have. With --from or
---to only lines of type revision are printed.
+--to only lines of type revision are printed, and standard error says if a compaction may have taken some.
 
 Example: who changed the key /registry/leases/kube-system/a, from revision 1000 on?
   orlop log --data-dir /var/lib/orlop --from 1000 |
@@ -91,6 +92,11 @@ async fn print(arguments: &LogArguments) -> Result<(), LogCommandFailure> {
     let mut printer = Printer { arguments, reader, out: BufWriter::new(std::io::stdout().lock()) };
     if arguments.wants_all() {
         printer.write(&Line::store(printer.reader.head()))?;
+    } else if let Some(compacted) = printer.reader.head().compacted.map(Revision::get)
+        && arguments.from.is_none_or(|from| from <= compacted)
+    {
+        // No line says so, and none about a key would read as "nobody has changed it".
+        console::say(format_args!("history is compacted: revisions up to {compacted} may be missing"));
     }
     let place = || arguments.store.place();
     printer.user_keys().await.map_err(|failure| failure.at(place))?;
@@ -165,6 +171,9 @@ impl<W: Write> Printer<'_, W> {
             }
             let next = cursors.iter_mut().filter(|cursor| !cursor.items.is_empty());
             let Some(cursor) = next.min_by_key(|cursor| cursor.revision()) else { return Ok(()) };
+            if self.arguments.to.is_some_and(|to| cursor.revision().get() > to) {
+                return Ok(());
+            }
             let partition = cursor.partition;
             if let Some(item) = cursor.items.pop_front() {
                 self.item(partition, item).await?;

@@ -59,14 +59,15 @@ pub(super) fn meta(space: &KeySpace, key: &Bytes, value: &Bytes) -> Entry {
     }
     if *key == space.partitions_key() {
         let map = space.decode_partitions(value).map_err(text)?;
-        let partition = |(place, id): (usize, PartitionId)| {
-            let start = map.splits().nth(place.wrapping_sub(1)).cloned().unwrap_or_default();
-            Node::map([
-                ("partition", Node::number(id.0)),
-                ("start", Node::text(String::from_utf8_lossy(&start).into_owned())),
-            ])
+        let starts = std::iter::once(Bytes::new()).chain(map.splits().cloned());
+        let partition = |(place, start): (usize, Bytes)| {
+            let start = match std::str::from_utf8(&start) {
+                Ok(text) => ("start", Node::text(text)),
+                Err(_) => ("start_hex", Node::hex(&start)),
+            };
+            Node::map([("partition", Node::number(PartitionId::at(place).0)), start])
         };
-        let partitions = map.ids().enumerate().map(partition).collect();
+        let partitions = map.by_keys().zip(starts).map(partition).collect();
         return Ok(Node::map([("name", Node::text("partitions")), ("partitions", Node::List(partitions))]));
     }
     if let Some(step) = space.decode_moving_key(key) {

@@ -1,5 +1,7 @@
 //! The view of a server, drawn on a terminal or into text.
 
+use std::ops::RangeInclusive;
+
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Rect};
 use ratatui::style::{Color, Style, Stylize};
@@ -10,8 +12,8 @@ use super::format::{bytes, count, rate, seconds};
 use super::sections::{Row, Section, sections};
 use super::summary::{Latency, Summary};
 
-/// How wide text is that is printed where there is no terminal.
-const TEXT_WIDTH: u16 = 110;
+/// How wide text is that is printed where there is no terminal; wider where a cell would be cut, but not without end.
+const TEXT_WIDTHS: RangeInclusive<usize> = 110..=1000;
 /// The lines above the tables.
 const HEAD_LINES: usize = 6;
 
@@ -53,7 +55,8 @@ pub(super) fn text(view: &View) -> String {
     let sections = view.summary.as_ref().map(sections).unwrap_or_default();
     let rows: usize = sections.iter().map(|section| section.rows.len() + 2).sum();
     let height = u16::try_from(HEAD_LINES + rows).unwrap_or(u16::MAX);
-    let area = Rect::new(0, 0, TEXT_WIDTH, height);
+    let width = sections.iter().map(Section::full_width).fold(*TEXT_WIDTHS.start(), usize::max);
+    let area = Rect::new(0, 0, u16::try_from(width.min(*TEXT_WIDTHS.end())).unwrap_or(u16::MAX), height);
     let mut buffer = Buffer::empty(area);
     draw(view, area, &mut buffer);
     lines_of(&buffer)

@@ -13,6 +13,30 @@ pub(super) struct Section {
     pub(super) rows: Vec<Row>,
 }
 
+impl Section {
+    /// How wide it has to be drawn for no cell to be cut.
+    pub(super) fn full_width(&self) -> usize {
+        let (mut fixed, mut shares, mut share_width) = (self.columns.len(), 0, 0);
+        for (place, column) in self.columns.iter().enumerate() {
+            match column.width_for(place, &self.rows) {
+                Constraint::Fill(share) => {
+                    shares += usize::from(share);
+                    share_width = share_width.max(widest(place, &self.rows).div_ceil(share));
+                }
+                Constraint::Length(width) => fixed += usize::from(width),
+                _ => {}
+            }
+        }
+        fixed + shares * usize::from(share_width)
+    }
+}
+
+/// The characters of the longest cell at this place.
+fn widest(place: usize, rows: &[Row]) -> u16 {
+    let widths = rows.iter().filter_map(|row| u16::try_from(row.cells.get(place)?.chars().count()).ok());
+    widths.max().unwrap_or(0)
+}
+
 pub(super) struct Column {
     pub(super) title: &'static str,
     width: Constraint,
@@ -22,13 +46,9 @@ pub(super) struct Column {
 impl Column {
     /// How wide it is at this place of these rows. A number is never cut: it would lose its first digits.
     pub(super) fn width_for(&self, place: usize, rows: &[Row]) -> Constraint {
-        let widest =
-            rows.iter().filter_map(|row| u16::try_from(row.cells.get(place)?.chars().count()).ok()).max();
-        match (self.width, widest) {
-            (Constraint::Length(least), Some(widest)) if self.is_number => {
-                Constraint::Length(least.max(widest))
-            }
-            (width, _) => width,
+        match self.width {
+            Constraint::Length(least) if self.is_number => Constraint::Length(least.max(widest(place, rows))),
+            width => width,
         }
     }
 }

@@ -31,6 +31,9 @@ pub(super) enum LookFailure {
     /// Somebody else answers.
     #[error("it answers {0}: is this one of the server's --listen-metrics-urls?")]
     Refused(StatusCode),
+    /// The server says why not: it is not ready, or has too much to do.
+    #[error("it answers {0}: {1}")]
+    Declined(StatusCode, String),
     /// What it answers is something else.
     #[error("what it answers is not the state of an Orlop server: {0}")]
     Unreadable(serde_json::Error),
@@ -61,11 +64,20 @@ impl Source {
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = http::Uri::from_static("/debug/state");
         let response = GrpcService::call(&mut channel, request).await.map_err(unreachable)?;
-        if response.status() != StatusCode::OK {
-            return Err(LookFailure::Refused(response.status()));
+        let status = response.status();
+        if ![StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&status)
+        {
+            return Err(LookFailure::Refused(status));
         }
         let body = Limited::new(response.into_body(), STATE_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| LookFailure::Unreachable(with_causes(error.as_ref())))?;
-        serde_json::from_slice(&body.to_bytes()).map_err(LookFailure::Unreadable)
+        let body = body.map_err(|error| LookFailure::Unreachable(with_causes(error.as_ref())))?.to_bytes();
+        if status != StatusCode::OK {
+            let said = String::from_utf8_lossy(&body);
+            return Err(LookFailure::Declined(
+                status,
+                said.chars().take_while(|it| !it.is_control()).collect(),
+            ));
+        }
+        serde_json::from_slice(&body).map_err(LookFailure::Unreadable)
     }
 }

@@ -163,6 +163,15 @@ fn text_without_a_terminal_has_every_row() {
 }
 
 #[test]
+fn text_without_a_terminal_has_every_cell_whole() {
+    let mut state = state(1);
+    let client = "kube-apiserver-etcd-client (2001:db8:1234:5678::1)";
+    state.slowest_watchers[0].client = client.to_owned();
+    let text = text(&View { summary: Some(Summary::of(None, state)), ..view() });
+    assert!(text.contains(client), "{text}");
+}
+
+#[test]
 fn nothing_that_somebody_chose_as_a_name_reaches_the_terminal_as_a_command() {
     let mut state = state(1);
     state.name = "evil\u{1b}[2Jname".to_owned();
