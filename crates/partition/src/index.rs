@@ -17,6 +17,7 @@ mod entry;
 mod groups;
 mod keys;
 mod tags;
+mod versions;
 
 use std::ops::ControlFlow;
 
@@ -26,10 +27,11 @@ use model::{Change, ChangeKind, Key, KeyMeta, KeyRange, RangeEnd, Revision};
 use block::Block;
 use bounds::Bounds;
 use entry::Entry;
-pub(crate) use entry::Replaced;
 use foldhash::fast::RandomState;
 use groups::Groups;
 use tags::Tagged;
+pub(crate) use versions::Replaced;
+use versions::Versions;
 
 /// Keys of one partition in order, each with its newest version and its recent older ones.
 ///
@@ -153,7 +155,7 @@ impl Index {
 
     /// Applies a change, whose revision must be above all others of its key. Returns what it replaced.
     pub(crate) fn apply(&mut self, change: &Change) -> Replaced {
-        let replaced = self.put(change, Entry::apply);
+        let replaced = self.put(change, Versions::apply);
         replaced.expect("changes of a key come in the order of revisions")
     }
 
@@ -162,13 +164,13 @@ impl Index {
     /// It may lie below what is pending here. An owner that was asleep finds out last that its partition has another one, who
     /// may have been given lower revisions than it holds; what it has begun is taken back, and this stays.
     pub(crate) fn take_in(&mut self, change: &Change) -> Option<Replaced> {
-        self.put(change, Entry::take_in)
+        self.put(change, Versions::take_in)
     }
 
     fn put(
         &mut self,
         change: &Change,
-        into: fn(&mut Entry, &Change) -> Option<Replaced>,
+        into: fn(&mut Versions, &Change) -> Option<Replaced>,
     ) -> Option<Replaced> {
         if self.blocks.is_empty() {
             self.blocks.push(Block::default());

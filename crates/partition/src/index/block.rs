@@ -3,8 +3,9 @@ use std::ops::Range;
 use model::{Change, KeyMeta, KeyRange, RangeEnd, Revision};
 
 use super::entries::Entries;
-use super::entry::{Entry, Replaced};
+use super::entry::Entry;
 use super::tags::Tagged;
+use super::versions::{Replaced, Versions};
 
 /// A block splits in halves when it grows beyond this. An insertion moves half of its keys on average
 /// (8 KiB of Kubernetes'), and a count may look at each entry of the blocks at its ends: both stay within microseconds.
@@ -45,7 +46,7 @@ impl Block {
 
     /// Adds a key that lies behind all others.
     pub(super) fn push(&mut self, key: Tagged<'_>, entry: Entry) {
-        self.live += usize::from(entry.newest().is_some());
+        self.live += usize::from(entry.is_live());
         self.newest = self.newest.max(entry.newest_revision());
         self.entries.insert(self.len(), key, entry);
     }
@@ -106,7 +107,7 @@ impl Block {
         if self.knows_count(revision) {
             return self.live;
         }
-        self.entries.unordered().iter().filter(|entry| entry.at(revision).is_some()).count()
+        self.entries.unordered().iter().filter(|entry| entry.exists_at(revision)).count()
     }
 
     /// As [`Block::count`], of the keys of `range`.
@@ -133,19 +134,19 @@ impl Block {
         &mut self,
         change: &Change,
         tag: u16,
-        into: fn(&mut Entry, &Change) -> Option<Replaced>,
+        into: fn(&mut Versions, &Change) -> Option<Replaced>,
     ) -> Option<Replaced> {
         self.newest = self.newest.max(change.revision);
         let key = Tagged { key: change.key.as_slice(), tag };
         let (replaced, was_live, is_live) = match self.entries.get_mut(key) {
             Some((_, entry)) => {
-                let was_live = entry.newest().is_some();
-                (into(entry, change)?, was_live, entry.newest().is_some())
+                let was_live = entry.is_live();
+                (entry.change(|versions| into(versions, change))?, was_live, entry.is_live())
             }
             None => {
                 let (Ok(at) | Err(at)) = self.entries.keys().find(key.key);
                 let entry = Entry::created_by(change);
-                let is_live = entry.newest().is_some();
+                let is_live = entry.is_live();
                 self.entries.insert(at, key, entry);
                 (Replaced::default(), false, is_live)
             }
@@ -155,18 +156,18 @@ impl Block {
     }
 
     pub(super) fn revert(&mut self, key: Tagged<'_>, revision: Revision) {
-        self.change_entry(key, |entry| entry.revert(revision));
+        self.change_entry(key, |versions| versions.revert(revision));
     }
 
     pub(super) fn forget(&mut self, key: Tagged<'_>, revision: Revision) {
-        self.change_entry(key, |entry| entry.forget(revision));
+        self.change_entry(key, |versions| versions.forget(revision));
     }
 
-    fn change_entry(&mut self, key: Tagged<'_>, change: impl FnOnce(&mut Entry) -> bool) {
+    fn change_entry(&mut self, key: Tagged<'_>, change: impl FnOnce(&mut Versions) -> bool) {
         let Some((at, entry)) = self.entries.get_mut(key) else { return };
-        let was_live = entry.newest().is_some();
-        let stays = change(entry);
-        let is_live = stays && entry.newest().is_some();
+        let was_live = entry.is_live();
+        let stays = entry.change(change);
+        let is_live = stays && entry.is_live();
         if !stays {
             self.entries.remove(at);
         }

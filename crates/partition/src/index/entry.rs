@@ -1,141 +1,139 @@
-use std::collections::VecDeque;
+use model::{Change, KeyMeta, LeaseId, Revision};
 
-use model::{Change, ChangeKind, KeyMeta, LeaseId, Revision};
+use super::versions::{Versions, live, version_of};
 
-/// The newest version of a key and, where history still needs them, the ones that it replaced.
-///
-/// A deletion is a version too, with version number 0.
+/// What the index has of a key, in 24 bytes. Almost every key has one version, with numbers that fit there.
 #[derive(Debug)]
-pub(crate) struct Entry {
-    newest: KeyMeta,
-    /// Older versions, oldest first; a key that is written all the time has hundreds of thousands, and loses one with each
-    /// write. Boxed: almost every key has none, and pays eight bytes.
-    #[expect(clippy::box_collection, reason = "the box is what keeps an entry without history small")]
-    older: Option<Box<VecDeque<KeyMeta>>>,
+pub(super) enum Entry {
+    /// One version without a lease. `age` is how many revisions before it the key was created.
+    Plain { revision: Revision, age: u32, version: u32, value_len: u32 },
+    /// The version that created the key, with a lease: one of Kubernetes' events.
+    Leased { revision: Revision, lease: LeaseId, value_len: u32 },
+    /// Any other. What a count needs of the newest version is here too, so that it follows no pointer.
+    Boxed { revision: Revision, is_live: bool, versions: Box<Versions> },
 }
 
-/// What a change replaced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Replaced {
-    /// The version, unless that was a deletion.
-    pub(crate) version: Option<KeyMeta>,
-    /// The revision of the version or the deletion.
-    pub(crate) revision: Revision,
-}
-
-impl From<KeyMeta> for Replaced {
-    fn from(replaced: KeyMeta) -> Replaced {
-        Replaced { version: live(replaced), revision: replaced.mod_revision }
-    }
-}
-
-/// What a deletion at `revision` leaves.
-fn tombstone(revision: Revision) -> KeyMeta {
-    KeyMeta {
-        create_revision: Revision::NONE,
-        mod_revision: revision,
-        version: 0,
-        lease: LeaseId::NONE,
-        value_len: 0,
-    }
-}
-
-fn live(meta: KeyMeta) -> Option<KeyMeta> {
-    (meta.version != 0).then_some(meta)
-}
+const _: () = assert!(size_of::<Entry>() == 24 && size_of::<Option<Entry>>() == 24);
 
 impl Entry {
-    pub(crate) fn new(newest: KeyMeta) -> Entry {
-        Entry { newest, older: None }
+    pub(super) fn new(newest: KeyMeta) -> Entry {
+        Entry::packed(newest).unwrap_or_else(|| Entry::boxed(Box::new(Versions::new(newest))))
     }
 
-    pub(crate) fn created_by(change: &Change) -> Entry {
+    pub(super) fn created_by(change: &Change) -> Entry {
         Entry::new(version_of(change))
     }
 
-    /// The newest version, unless it is a deletion.
-    pub(crate) fn newest(&self) -> Option<KeyMeta> {
-        live(self.newest)
+    fn packed(only: KeyMeta) -> Option<Entry> {
+        let KeyMeta { create_revision, mod_revision: revision, version, lease, value_len } = only;
+        match (u32::try_from(revision.get() - create_revision.get()).ok()?, u32::try_from(version).ok()?) {
+            (age, version) if lease == LeaseId::NONE => {
+                Some(Entry::Plain { revision, age, version, value_len })
+            }
+            (0, 1) => Some(Entry::Leased { revision, lease, value_len }),
+            _ => None,
+        }
     }
 
-    pub(crate) fn newest_revision(&self) -> Revision {
-        self.newest.mod_revision
+    fn boxed(versions: Box<Versions>) -> Entry {
+        let newest = versions.newest();
+        Entry::Boxed { revision: newest.mod_revision, is_live: live(newest).is_some(), versions }
+    }
+
+    /// The newest version, also if it is a deletion.
+    fn top(&self) -> KeyMeta {
+        let (mod_revision, age, version, lease, value_len) = match *self {
+            Entry::Plain { revision, age, version, value_len } => {
+                (revision, age, version, LeaseId::NONE, value_len)
+            }
+            Entry::Leased { revision, lease, value_len } => (revision, 0, 1, lease, value_len),
+            Entry::Boxed { ref versions, .. } => return versions.newest(),
+        };
+        let create_revision = Revision::new(mod_revision.get() - i64::from(age));
+        KeyMeta { create_revision, mod_revision, version: version.into(), lease, value_len }
+    }
+
+    /// The newest version, unless it is a deletion.
+    pub(super) fn newest(&self) -> Option<KeyMeta> {
+        live(self.top())
+    }
+
+    pub(super) fn newest_revision(&self) -> Revision {
+        let (Entry::Plain { revision, .. } | Entry::Leased { revision, .. } | Entry::Boxed { revision, .. }) =
+            self;
+        *revision
+    }
+
+    /// Whether the newest version is no deletion.
+    pub(super) fn is_live(&self) -> bool {
+        !matches!(self, Entry::Plain { version: 0, .. } | Entry::Boxed { is_live: false, .. })
     }
 
     /// The version as of `revision`, unless it is a deletion or there was none.
-    pub(crate) fn at(&self, revision: Revision) -> Option<KeyMeta> {
-        if self.newest.mod_revision <= revision {
-            return live(self.newest);
-        }
-        let older = self.older.as_deref()?;
-        let known = older.partition_point(|meta| meta.mod_revision <= revision);
-        older.get(known.checked_sub(1)?).copied().and_then(live)
-    }
-
-    /// Puts the change on top, if it is newer. Returns what it replaced.
-    pub(crate) fn apply(&mut self, change: &Change) -> Option<Replaced> {
-        if change.revision <= self.newest.mod_revision {
-            return None;
-        }
-        let replaced = std::mem::replace(&mut self.newest, version_of(change));
-        self.older.get_or_insert_default().push_back(replaced);
-        Some(Replaced::from(replaced))
-    }
-
-    /// Puts the change where its revision belongs, unless it is there. Returns what it replaced.
-    pub(crate) fn take_in(&mut self, change: &Change) -> Option<Replaced> {
-        if change.revision >= self.newest.mod_revision {
-            return self.apply(change);
-        }
-        let older = self.older.get_or_insert_default();
-        let at = older.binary_search_by_key(&change.revision, |meta| meta.mod_revision).err()?;
-        older.insert(at, version_of(change));
-        let before = at.checked_sub(1).and_then(|before| older.get(before));
-        Some(before.copied().map_or_else(Replaced::default, Replaced::from))
-    }
-
-    /// Takes the newest version back. `false` when nothing is left of the entry.
-    pub(crate) fn revert(&mut self, revision: Revision) -> bool {
-        assert!(self.newest.mod_revision == revision, "only the newest version can be taken back");
-        match self.older.as_mut().and_then(|older| older.pop_back()) {
-            Some(before) => {
-                self.newest = before;
-                self.drop_empty_list();
-                true
-            }
-            None => false,
+    pub(super) fn at(&self, revision: Revision) -> Option<KeyMeta> {
+        match self {
+            Entry::Boxed { versions, .. } => versions.at(revision),
+            _ => self.newest().filter(|only| only.mod_revision <= revision),
         }
     }
 
-    /// Drops the versions below `revision`, and its own if that is a deletion. `false` when nothing is left.
-    pub(crate) fn forget(&mut self, revision: Revision) -> bool {
-        if let Some(older) = self.older.as_mut() {
-            let goes = |meta: &KeyMeta| {
-                meta.mod_revision < revision || (meta.mod_revision == revision && meta.version == 0)
-            };
-            while older.front().is_some_and(goes) {
-                older.pop_front();
-            }
-            if older.len() < older.capacity() / 8 {
-                // With room for as many again, so that versions are moved rarely.
-                older.shrink_to(older.len() * 2);
-            }
-            self.drop_empty_list();
-        }
-        let gone = self.newest.mod_revision <= revision && self.newest.version == 0;
-        !gone || self.older.is_some()
+    /// Whether [`Entry::at`] has one.
+    pub(super) fn exists_at(&self, revision: Revision) -> bool {
+        if self.newest_revision() <= revision { self.is_live() } else { self.at(revision).is_some() }
     }
 
-    fn drop_empty_list(&mut self) {
-        if self.older.as_ref().is_some_and(|older| older.is_empty()) {
-            self.older = None;
-        }
+    /// Changes the versions, and packs what is left where it fits.
+    pub(super) fn change<T>(&mut self, change: impl FnOnce(&mut Versions) -> T) -> T {
+        let meanwhile = Entry::Plain { revision: Revision::NONE, age: 0, version: 0, value_len: 0 };
+        let mut versions = match std::mem::replace(self, meanwhile) {
+            Entry::Boxed { versions, .. } => versions,
+            packed => Box::new(Versions::new(packed.top())),
+        };
+        let answer = change(&mut versions);
+        *self = versions.only().and_then(Entry::packed).unwrap_or_else(|| Entry::boxed(versions));
+        answer
     }
 }
 
-fn version_of(change: &Change) -> KeyMeta {
-    match change.kind {
-        ChangeKind::Put(meta) => meta,
-        ChangeKind::Delete => tombstone(change.revision),
+#[cfg(test)]
+mod tests {
+    use model::{ChangeKind, Key};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Small numbers, and those around the largest that is packed.
+    fn number() -> impl Strategy<Value = i64> {
+        prop_oneof![0..3_i64, (-1..3_i64).prop_map(|beside| i64::from(u32::MAX) + beside)]
+    }
+
+    fn put(meta: KeyMeta) -> Change {
+        let key = Key::new("a").unwrap();
+        Change { revision: meta.mod_revision, key, kind: ChangeKind::Put(meta), previous: Revision::NONE }
+    }
+
+    proptest! {
+        #[test]
+        fn a_version_is_told_as_it_was_and_takes_no_more_room_once_it_is_the_only_one_again(
+            (created, age, version) in (number(), number(), number()),
+            lease in prop_oneof![Just(0), any::<i64>()],
+            value_len: u32,
+        ) {
+            let (create_revision, mod_revision) = (Revision::new(1 + created), Revision::new(1 + created + age));
+            let meta = KeyMeta { create_revision, mod_revision, version: 1 + version, lease: LeaseId(lease), value_len };
+            let fits = match lease {
+                0 => age.max(meta.version) <= u32::MAX.into(),
+                _ => (age, meta.version) == (0, 1),
+            };
+            let next = KeyMeta { mod_revision: mod_revision.next(), version: meta.version + 1, ..meta };
+            let mut entry = Entry::new(meta);
+            for _ in ["new", "after a change was taken back"] {
+                prop_assert_eq!(matches!(entry, Entry::Boxed { .. }), !fits);
+                prop_assert_eq!([mod_revision.previous(), mod_revision].map(|at| entry.at(at)), [None, Some(meta)]);
+                entry.change(|versions| versions.apply(&put(next)));
+                prop_assert_eq!((entry.at(mod_revision), entry.newest()), (Some(meta), Some(next)));
+                prop_assert!(entry.change(|versions| versions.revert(next.mod_revision)));
+            }
+        }
     }
 }
