@@ -82,6 +82,12 @@ pub(crate) trait File: Send + Sync + 'static {
     /// Makes everything about the file durable.
     fn sync_all(&self) -> io::Result<()>;
 
+    /// Gives back the space of a file that was removed, in steps that hold nobody's fsync up for long. Leaves one that still has a
+    /// name alone, also a hard link that somebody has made.
+    fn give_back(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Cuts the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 

@@ -210,7 +210,9 @@ const BUILT_BYTES: usize = 12 << 10;
 
 /// Builds an index from keys in ascending order.
 pub(crate) struct Builder {
-    index: Index,
+    /// They go into the map at once: one by one, in order, they would leave each of its nodes half empty.
+    leaves: Vec<(Low, Leaf)>,
+    len: usize,
     /// The lowest key that the next leaf may hold.
     low: Low,
     /// The keys and payloads of the next leaf, and where each key and payload ends.
@@ -223,7 +225,8 @@ pub(crate) struct Builder {
 impl Builder {
     pub(crate) fn new() -> Builder {
         Builder {
-            index: Index::new(),
+            leaves: Vec::new(),
+            len: 0,
             low: Low::default(),
             bytes: Vec::new(),
             ends: Vec::new(),
@@ -233,14 +236,14 @@ impl Builder {
 
     /// Adds an entry whose key is above all those added before.
     pub(crate) fn push(&mut self, key: &[u8], entry: &Entry) {
-        if self.ends.is_empty() && self.index.len > 0 {
+        if self.ends.is_empty() && self.len > 0 {
             self.low = Low::from_slice(&key[..(shared_len(&self.last, key) + 1).min(key.len())]);
         }
         self.bytes.extend_from_slice(key);
         let key_end = self.bytes.len();
         entry.encode(&mut self.bytes);
         self.ends.push((key_end, self.bytes.len()));
-        self.index.len += 1;
+        self.len += 1;
         if self.ends.len() >= BUILT_ENTRIES || self.bytes.len() >= BUILT_BYTES {
             self.last.clear();
             self.last.extend_from_slice(key);
@@ -250,15 +253,15 @@ impl Builder {
 
     fn flush(&mut self) {
         let low = std::mem::take(&mut self.low);
-        self.index.leaves.insert(low, Leaf::from_sorted(&self.bytes, &self.ends));
+        self.leaves.push((low, Leaf::from_sorted(&self.bytes, &self.ends)));
         self.bytes.clear();
         self.ends.clear();
     }
 
     pub(crate) fn finish(mut self) -> Index {
-        if !self.ends.is_empty() {
+        if !self.ends.is_empty() || self.leaves.is_empty() {
             self.flush();
         }
-        self.index
+        Index { leaves: BTreeMap::from_iter(self.leaves), len: self.len, payload: Vec::new() }
     }
 }

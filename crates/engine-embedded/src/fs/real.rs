@@ -118,6 +118,10 @@ struct RealFile {
 /// What the system counts the space of a file in.
 const BLOCK_BYTES: u64 = 512;
 
+/// On a file system that discards what is freed, an fsync of another file waits for that: 15 to 160 ms for a segment at once, and
+/// 2 ms for so much (`docs/performance.md`). RocksDB deletes in steps for the same reason.
+const GIVE_BACK_STEP_BYTES: u64 = 1 << 20;
+
 impl RealFile {
     fn new(file: fs::File) -> RealFile {
         RealFile { file, tells_of_waiting: AtomicBool::new(true) }
@@ -164,6 +168,12 @@ impl File for RealFile {
         self.file.sync_all()
     }
 
+    fn give_back(&mut self) -> io::Result<()> {
+        let metadata = self.file.metadata()?;
+        let steps = if metadata.nlink() == 0 { metadata.len().div_ceil(GIVE_BACK_STEP_BYTES) } else { 0 };
+        (0..steps).rev().try_for_each(|step| self.file.set_len(step * GIVE_BACK_STEP_BYTES))
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
     }
@@ -199,6 +209,21 @@ mod tests {
         let real = RealFs::new(&parent.path().join("data")).unwrap();
         fs::rename(parent.path().join("data"), parent.path().join("elsewhere")).unwrap();
         real.sync_dir().unwrap();
+    }
+
+    #[test]
+    fn a_file_is_given_back_only_when_it_has_no_name_left() {
+        const LEN: u64 = 2 * GIVE_BACK_STEP_BYTES + 1;
+        let dir = tempfile::tempdir().unwrap();
+        let real = RealFs::new(dir.path()).unwrap();
+        let mut file = real.create("segment").unwrap();
+        file.set_len(LEN).unwrap();
+        fs::hard_link(real.path("segment"), real.path("copy")).unwrap();
+        for (name, left) in [("segment", LEN), ("copy", 0)] {
+            real.remove(name).unwrap();
+            Arc::get_mut(&mut file).unwrap().give_back().unwrap();
+            assert_eq!(file.len().unwrap(), left, "without {name}");
+        }
     }
 
     #[test]

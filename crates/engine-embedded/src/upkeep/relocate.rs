@@ -1,6 +1,7 @@
 //! Rewriting segments: what is still needed of one is copied to the end of the log, then the segment is retired.
 
 use std::slice;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -275,6 +276,7 @@ impl Upkeep {
         };
         debug!(segment, "rewriting a segment");
         self.copy_needed(segment, file.as_ref())?;
+        drop(file);
         let live = self.shared.state.read().segments.get(&segment).map_or(0, |segment| segment.live);
         if live != 0 {
             return Err(Failure::Incomplete);
@@ -357,7 +359,10 @@ impl Upkeep {
             warn!(segment, %error, "could not remove a retired segment");
         }
         let files = self.shared.state.write().forget_files();
-        drop(files);
+        for mut file in files {
+            // One that a read still has is given back at once, when that ends. So is what an error leaves.
+            let _ = Arc::get_mut(&mut file).map(File::give_back);
+        }
     }
 }
 
