@@ -77,6 +77,14 @@ fn it_has_as_many_threads_as_it_is_told_or_one_for_each_core() {
 }
 
 #[test]
+fn it_takes_no_huge_pages() {
+    let mut server = Program::start(&["--engine=memory", FREE_PORT]);
+    server.greeting();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+    assert!(status.contains("THP_enabled:\t0"), "{status}");
+}
+
+#[test]
 fn a_second_process_on_the_same_data_is_refused_by_name() {
     let temp = tempfile::tempdir().unwrap();
     let data = format!("--data-dir={}", temp.path().display());

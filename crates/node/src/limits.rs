@@ -1,6 +1,6 @@
 use rustix::process::{Resource, getrlimit, setrlimit};
 use server::ClientLimits;
-use tracing::warn;
+use tracing::{debug, warn};
 
 /// Raises the number of files and connections that the process may have open to the most that it is allowed. The
 /// usual soft limit of 1024, kept low for old programs, is less than the clients of a larger cluster.
@@ -12,6 +12,14 @@ pub fn raise_open_files() {
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
         warn!(%error, "the limit of open files stays as it is");
+    }
+}
+
+/// Has the system give this process no transparent huge pages, whatever the machine is set to. One of them stays whole while
+/// the allocator uses any part of it, which was a tenth to a quarter of all memory, for no gain in CPU (`docs/performance.md`).
+pub(crate) fn decline_huge_pages() {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        debug!(%error, "transparent huge pages stay as they are");
     }
 }
 

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 use crate::app::{App, StartError, World};
 use crate::config::Config;
 use crate::console;
+use crate::limits::decline_huge_pages;
 use crate::listen::{Sockets, open_to_clients};
 use crate::name::with_name;
 use crate::signals::{Signal, Signals};
@@ -62,6 +63,7 @@ pub async fn serve(config: &Config) -> Result<(), RunError> {
     let traces = config.tracing.is_on.then(|| Traces::open(&config.tracing)).transpose()?;
     log::start(config.log, traces.as_ref());
     raise_open_files();
+    decline_huge_pages();
     let world = World { tracing: traces.as_ref().map(Traces::tracing), ..World::default() };
     #[cfg(feature = "planted")]
     let world = World { clock: crate::clock_faults::wrap(world.clock)?, ..world };
