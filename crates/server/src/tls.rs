@@ -6,6 +6,7 @@
 //! Knows nothing of what is served: every listener takes a [`TlsAcceptor`] of its own, with its own files.
 
 mod acceptor;
+mod authorities;
 mod config;
 mod connector;
 mod failures;

@@ -3,13 +3,14 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ClientCertVerifierBuilder, NoServerSessionStorage, ServerConfig, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ServerConfig, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{Error, SupportedProtocolVersion};
 
+use super::authorities::Authorities;
 use super::files::{Material, TlsError, load};
 use super::settings::{TlsSettings, TlsVersion};
 use super::trusted::Trusted;
-use super::verifier::{Issued, NamedClients};
+use super::verifier::NamedClients;
 
 /// What is served on the connection, in the order in which it is preferred.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -47,33 +48,18 @@ fn client_verifier(
     crls: &[CertificateRevocationListDer<'static>],
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let roots = Arc::new(authorities);
-    let builder = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    // An authority without a list has taken nothing back.
-    let with = |lists: &[_]| builder().with_crls(lists.to_vec()).allow_unknown_revocation_status();
-    // Of several lists webpki looks at the first one with the authority's name alone, which may be an older one, or that of
-    // another authority of the name: so each by itself. And for the client's own certificate alone, as such another one may stand
-    // above it in the chain. All together close every way of a chain that is signed by several.
-    let each = crls.chunks(1).flat_map(|list| [with(list), with(list).only_check_end_entity_revocation()]);
-    let with_lists = each.chain((crls.len() > 1).then(|| with(crls)));
-    let built = |builder: ClientCertVerifierBuilder| {
-        builder.build().map_err(|error| {
-            // The roots were looked at when they were read, so that only a list can be wrong.
-            let file = settings.crl_file.as_ref().or(settings.trusted_ca_file.as_ref());
-            TlsError::content(file.unwrap_or(&settings.cert_file), error.to_string())
-        })
+    let refused = |error: VerifierBuilderError| {
+        // The roots were looked at when they were read, so that only a list can be wrong.
+        let file = settings.crl_file.as_ref().or(settings.trusted_ca_file.as_ref());
+        TlsError::content(file.unwrap_or(&settings.cert_file), error.to_string())
     };
-    let issued = match roots.is_empty() {
-        true => None,
-        false => Some(Issued {
-            good: built(builder())?,
-            with_lists: with_lists.map(built).collect::<Result<_, _>>()?,
-        }),
-    };
-    let any = WebPkiClientVerifier::builder_with_provider(Arc::new(all), provider.clone());
+    let authorities =
+        (!authorities.is_empty()).then(|| Authorities::new(authorities, crls, provider.clone()));
+    let authorities = authorities.transpose().map_err(refused)?;
+    let any = WebPkiClientVerifier::builder_with_provider(Arc::new(all), provider);
     let of_pinned = if pinned.is_empty() { Vec::new() } else { crls.to_vec() };
-    let any = built(any.with_crls(of_pinned).allow_unknown_revocation_status())?;
-    Ok(Arc::new(NamedClients::new(any, pinned, issued, &settings.allowed_clients)?))
+    let any = any.with_crls(of_pinned).allow_unknown_revocation_status().build().map_err(refused)?;
+    Ok(Arc::new(NamedClients::new(any, pinned, authorities, &settings.allowed_clients)?))
 }
 
 fn provider(settings: &TlsSettings) -> CryptoProvider {

@@ -1,10 +1,11 @@
 //! What a file of trusted certificates is trusted for. webpki takes each one for an authority whatever it says of itself, and
 //! asks no revocation list about it; Go, and so etcd, does neither.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use rustls::RootCertStore;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use tracing::warn;
 use x509_cert::Version;
 use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
@@ -15,6 +16,7 @@ use x509_cert::der::oid::AssociatedOid as _;
 use x509_cert::ext::Extensions;
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, BasicConstraints, KeyUsage};
 
+use super::authorities::Authority;
 use super::files::{TlsError, certificates, roots_of};
 
 /// The certificates of a file by what they are good for. The others let nobody in: those of clients that an authority has
@@ -23,7 +25,7 @@ pub(super) struct Trusted {
     /// All of the file.
     pub(super) all: RootCertStore,
     /// Whoever one of these has signed for comes in.
-    pub(super) authorities: RootCertStore,
+    pub(super) authorities: Vec<Authority>,
     /// Self-signed, and no authorities: each lets in who shows it, and nobody whom its key has signed for.
     pub(super) pinned: Vec<CertificateDer<'static>>,
 }
@@ -36,9 +38,10 @@ impl Trusted {
         let lists: Vec<_> = crls.iter().filter_map(|list| CertificateList::from_der(list).ok()).collect();
         let (mut authorities, mut pinned, mut has_revoked) = (Vec::new(), Vec::new(), false);
         for der in &all {
-            let parsed = CertificateInner::<Raw>::from_der(der).map_err(|error| {
-                TlsError::content(file, format!("a certificate in it cannot be read: {error}"))
-            })?;
+            let parsed = CertificateInner::<Raw>::from_der(der).inspect_err(|error| {
+                warn!(file = %file.display(), %error, "a trusted certificate cannot be read, and vouches for no other");
+            });
+            let Ok(parsed) = parsed else { continue };
             let own = parsed.tbs_certificate();
             let reason = if lists.iter().any(|list| revokes(&list.tbs_cert_list, own)) {
                 has_revoked = true;
@@ -47,7 +50,8 @@ impl Trusted {
                 pinned.extend((own.issuer() == own.subject()).then(|| der.clone()));
                 "it is no authority (basicConstraints CA:TRUE, keyUsage keyCertSign)"
             } else {
-                authorities.push(der.clone());
+                let anchors = roots_of(file, vec![der.clone()])?.roots.into_iter();
+                authorities.extend(anchors.map(|anchor| Authority { anchor, validity: validity(own) }));
                 continue;
             };
             warn!(file = %file.display(), subject = %own.subject(), reason, "a trusted certificate vouches for no other");
@@ -57,8 +61,14 @@ impl Trusted {
                 "no certificate in it may sign others (basicConstraints CA:TRUE): expected the authority's";
             return Err(TlsError::content(file, reason));
         }
-        Ok(Trusted { all: roots_of(file, all)?, authorities: roots_of(file, authorities)?, pinned })
+        Ok(Trusted { all: roots_of(file, all)?, authorities, pinned })
     }
+}
+
+fn validity(certificate: &TbsCertificateInner<Raw>) -> RangeInclusive<UnixTime> {
+    let ends = [certificate.validity().not_before, certificate.validity().not_after];
+    let [first, last] = ends.map(|time| UnixTime::since_unix_epoch(time.to_unix_duration()));
+    first..=last
 }
 
 /// RFC 5280, 4.2.1.9 and 4.2.1.3. Versions before the third have no extensions to say so.

@@ -5,11 +5,9 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertRevocationListError, CertificateError, DigitallySignedStruct, DistinguishedName, Error,
-    SignatureScheme,
-};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use super::authorities::Authorities;
 use super::name::ClientName;
 use super::settings::AllowedClients;
 
@@ -20,35 +18,8 @@ pub(super) struct NamedClients {
     any: Arc<dyn ClientCertVerifier>,
     pinned: Vec<CertificateDer<'static>>,
     /// For all others; none where there is no authority.
-    issued: Option<Issued>,
+    authorities: Option<Authorities>,
     allowed: Allowed,
-}
-
-/// Judges the certificates that authorities have signed.
-#[derive(Debug)]
-pub(super) struct Issued {
-    /// Says whether a certificate is good.
-    pub(super) good: Arc<dyn ClientCertVerifier>,
-    /// The same with revocation lists: none of them may object.
-    pub(super) with_lists: Vec<Arc<dyn ClientCertVerifier>>,
-}
-
-impl Issued {
-    fn verify(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let verified = self.good.verify_client_cert(end_entity, intermediates, now)?;
-        for with_list in &self.with_lists {
-            match with_list.verify_client_cert(end_entity, intermediates, now) {
-                Err(error) if !is_anothers_list(&error) => return Err(error),
-                Ok(_) | Err(_) => {}
-            }
-        }
-        Ok(verified)
-    }
 }
 
 #[derive(Debug)]
@@ -63,7 +34,7 @@ impl NamedClients {
     pub(super) fn new(
         any: Arc<dyn ClientCertVerifier>,
         pinned: Vec<CertificateDer<'static>>,
-        issued: Option<Issued>,
+        authorities: Option<Authorities>,
         allowed: &AllowedClients,
     ) -> Result<NamedClients, Error> {
         let allowed = match allowed {
@@ -77,7 +48,7 @@ impl NamedClients {
                     .map_err(|error| Error::General(format!("a host name of allowed clients: {error}")))?,
             ),
         };
-        Ok(NamedClients { any, pinned, issued, allowed })
+        Ok(NamedClients { any, pinned, authorities, allowed })
     }
 
     fn is_allowed(&self, certificate: &CertificateDer<'_>) -> Result<bool, Error> {
@@ -95,21 +66,6 @@ impl NamedClients {
     }
 }
 
-/// Whether a good certificate was refused with a list only because its authority has not signed that. Of several ways to a root
-/// webpki tells the weightiest error, so one about a certificate's signature may stand for it; "revoked" weighs more than all these.
-fn is_anothers_list(error: &Error) -> bool {
-    use CertRevocationListError as OfList;
-    matches!(
-        error,
-        Error::InvalidCertRevocationList(
-            OfList::BadSignature | OfList::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
-        ) | Error::InvalidCertificate(
-            CertificateError::BadSignature
-                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
-        )
-    )
-}
-
 impl ClientCertVerifier for NamedClients {
     fn verify_client_cert(
         &self,
@@ -118,9 +74,9 @@ impl ClientCertVerifier for NamedClients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let is_pinned = self.pinned.iter().any(|pinned| pinned.as_ref() == end_entity.as_ref());
-        let verified = match &self.issued {
+        let verified = match &self.authorities {
             _ if is_pinned => self.any.verify_client_cert(end_entity, &[], now)?,
-            Some(issued) => issued.verify(end_entity, intermediates, now)?,
+            Some(authorities) => authorities.verify(end_entity, intermediates, now)?,
             None => return Err(CertificateError::UnknownIssuer.into()),
         };
         match self.is_allowed(end_entity)? {

@@ -269,6 +269,34 @@ async fn an_authority_that_is_revoked_lets_nobody_in_though_it_is_among_the_trus
 }
 
 #[tokio::test]
+async fn an_authority_lets_its_clients_in_only_while_a_certificate_of_its_own_is_good() {
+    let (files, other) = (Files::new(), Authority::new("other"));
+    let [past, future] =
+        [(2001, 2002), (3001, 3002)].map(|(first, last)| other.of_the_years(first, last).pem());
+    let ours = files.authority.pem();
+    for trusted in [vec![&past], vec![&future], vec![&past, &ours, &future], vec![&past, &other.pem()]] {
+        fs::write(files.path("ca.pem"), trusted.iter().map(|pem| pem.as_str()).collect::<String>()).unwrap();
+        let acceptor = acceptor(files.mutual()).await;
+        let meet = async |shown| meet(&acceptor, &Client::of(&files.authority).showing(shown)).await;
+        match trusted.contains(&&other.pem()) {
+            true => assert_eq!(meet(other.client("a")).await, Ok(Some("a".to_owned())), "it was renewed"),
+            false => refused(meet(other.client("a")).await, "its authority has expired, or is not valid yet"),
+        }
+        assert_eq!(meet(files.authority.client("a")).await.is_ok(), trusted.contains(&&ours));
+    }
+}
+
+#[tokio::test]
+async fn an_authority_whose_dates_cannot_be_read_keeps_no_others_clients_out() {
+    let (files, ancient) = (Files::new(), Authority::new("ancient").of_the_years(1, 3000));
+    fs::write(files.path("ca.pem"), ancient.pem() + &files.authority.pem()).unwrap();
+    let acceptor = acceptor(files.mutual()).await;
+    let meet = async |shown| meet(&acceptor, &Client::of(&files.authority).showing(shown)).await;
+    assert_eq!(meet(files.authority.client("a")).await, Ok(Some("a".to_owned())));
+    refused(meet(ancient.client("a")).await, "UnknownIssuer");
+}
+
+#[tokio::test]
 async fn only_the_allowed_common_names_come_in() {
     let files = Files::new();
     let allowed_clients = AllowedClients::CommonNames(vec!["apiserver".into(), "backup".into()]);

@@ -43,6 +43,15 @@ impl Authority {
         Authority { issuer, serial: AtomicU64::new(1) }
     }
 
+    /// With the name and the key of this one, and a certificate that is good from the beginning of one year to that of another.
+    pub(super) fn of_the_years(&self, first: i32, last: i32) -> Authority {
+        let name = crate::tls::ClientName::of(&self.der()).unwrap();
+        let mut params = authority(name.as_str());
+        (params.not_before, params.not_after) = (date_time_ymd(first, 1, 1), date_time_ymd(last, 1, 1));
+        let key = KeyPair::from_pem(&self.issuer.key().serialize_pem()).unwrap();
+        Authority { issuer: CertifiedIssuer::self_signed(params, key).unwrap(), serial: AtomicU64::new(1) }
+    }
+
     /// A client's certificate that has signed itself, and whose key goes on to sign others.
     pub(super) fn pretended(name: &str, is_ca: IsCa) -> Authority {
         let mut params = client(&[name], &[]);
