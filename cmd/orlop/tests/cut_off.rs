@@ -13,7 +13,7 @@ mod proxy;
 use base::{PlantedBug, is_found_by};
 use clients::{get, pause, put, wanting_a_leader};
 use cluster::Cluster;
-use members::{Member, PATIENT, members};
+use members::{Member, PATIENT, members, members_with};
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -68,6 +68,25 @@ async fn a_leader_that_cannot_see_that_it_was_replaced_ends_the_watches_that_ask
     let mut client = ClusterClient::new(blind.connect().await);
     let listed = client.member_list(MemberListRequest { linearizable: true }).await;
     assert_eq!(listed.unwrap_err().code(), tonic::Code::Unavailable);
+}
+
+/// etcd's client asks for a leader with every lease that it keeps alive.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_is_kept_alive_through_a_server_that_reaches_the_leader_and_not_tikv() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_all();
+    let [leader] = members_with(&cluster, ["a"], &[PATIENT]).await;
+    let blind = Member::start(&cluster.second_entrance(), "b");
+    blind.ready().await;
+    let channel = blind.connect().await;
+    let watch = WatchClient::new(channel.clone()).watch(wanting_a_leader(tokio_stream::pending())).await;
+    cluster.admin(&format!("/cut?region={region}"));
+    assert_eq!(watch.unwrap().into_inner().message().await.unwrap_err().message(), "etcdserver: no leader");
+    let grant = LeaseGrantRequest { ttl: 600, id: 7 };
+    LeaseClient::new(leader.connect().await).lease_grant(grant).await.unwrap();
+    let renewals = wanting_a_leader(tokio_stream::once(LeaseKeepAliveRequest { id: 7 }));
+    let mut renewed = LeaseClient::new(channel).lease_keep_alive(renewals).await.unwrap().into_inner();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
 }
 
 /// A renewal would wait there for longer than many a lease lasts.

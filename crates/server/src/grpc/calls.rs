@@ -1,6 +1,5 @@
 //! Where calls are carried out: here, by whoever leads, or by the owner of the keys.
 
-use std::future::ready;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -11,9 +10,10 @@ use tonic::{Code, Status};
 use tonic_health::server::HealthReporter;
 use tracing::{Instrument, Span};
 
-use super::MESSAGE_OVERHEAD_BYTES;
+use super::request_body::discard;
 use super::response_body::Counted;
 use super::services::{Answering, Services, answered};
+use super::{MESSAGE_OVERHEAD_BYTES, is_direct};
 use crate::backend::Backend;
 use crate::error::EtcdError;
 use crate::peer::forward::{
@@ -43,14 +43,23 @@ impl Calls {
     /// Has a client's call carried out.
     pub(super) fn carry_out<'a>(&'a self, service: &'a str, request: Request<Body>) -> Answering<'a> {
         match &self.backend.peers {
-            Some(peers) if wants_leader(request.headers()) && peers.leaderless().borrow().is_so() => {
-                Box::pin(ready(Ok(Status::from(EtcdError::NoLeader).into_http())))
+            Some(peers)
+                if wants_leader(request.headers()) && finds_no_leader(request.uri().path(), peers) =>
+            {
+                Box::pin(self.refuse_without_leader(request).map(Ok))
             }
             Some(peers) if is_carried_elsewhere(request.uri().path(), peers) => {
                 Box::pin(self.forward(peers, service, request).map(Ok))
             }
             _ => self.services.call(service, request),
         }
+    }
+
+    async fn refuse_without_leader(&self, request: Request<Body>) -> Response<Body> {
+        if is_direct(request.uri().path()) {
+            discard(request.into_body(), self.message_bytes_max(), self.backend.clock.clone()).await;
+        }
+        Status::from(EtcdError::NoLeader).into_http()
     }
 
     async fn forward(&self, peers: &Peers, service: &str, request: Request<Body>) -> Response<Body> {
@@ -114,6 +123,16 @@ impl ForMembers for Calls {
 /// Whether a call is to fail where nobody leads, rather than wait: clientv3's `WithRequireLeader`.
 pub(crate) fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|said| said == "true")
+}
+
+/// Whether a call has nobody to lead for it. A server that does not reach TiKV, or is held up, can still pass one on to the leader; and
+/// etcd's client asks for a leader with every lease that it keeps alive.
+fn finds_no_leader(path: &str, peers: &Peers) -> bool {
+    let standing = &peers.standing;
+    let is_passed_on =
+        || is_forwarded(path) && !standing.leads_here() && standing.link.connection().is_some();
+    let is_leaderless = peers.leaderless().borrow().is_so();
+    is_leaderless && !is_passed_on()
 }
 
 /// The code of a call that has ended with its headers.

@@ -123,7 +123,7 @@ impl Standing {
             steps = if has_reached { 0 } else { steps + 1 };
             if steps >= LEADERLESS_LEASES {
                 warn!(
-                    "this server does not reach TiKV, and cannot tell who leads: watches that ask for a leader end"
+                    "this server does not reach TiKV, and cannot tell who leads: calls that ask for a leader fail"
                 );
                 leaderless.send_modify(|why| why.is_blind = true);
                 let Ok(()) = reached.changed().await else { return };

@@ -187,6 +187,9 @@ async fn grpc_health_and_reflection_are_served() {
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
     let mut client = ServerReflectionClient::new(server.channel());
+    let long = ServerReflectionRequest { host: "h".repeat(5000), ..list.clone() };
+    let mut answers = client.server_reflection_info(tokio_stream::once(long)).await.unwrap().into_inner();
+    assert!(!matches!(answers.next().await, Some(Ok(_))), "an answer would repeat it");
     let mut answers = client.server_reflection_info(tokio_stream::once(list)).await.unwrap().into_inner();
     let answer = format!("{:?}", answers.next().await.unwrap().unwrap());
     assert!(answer.contains("etcdserverpb.KV") && answer.contains("grpc.health.v1.Health"), "{answer}");
