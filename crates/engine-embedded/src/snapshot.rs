@@ -140,9 +140,12 @@ impl Drop for EmbeddedSnapshot {
         let mut state = self.shared.state.write();
         state.close_snapshot(self.at);
         let rest = state.forget(FORGET_STEP);
-        let files = state.forget_files();
+        let keeps_retired = state.keeps_retired();
         drop(state);
-        drop(files);
+        if keeps_retired {
+            // That waits for the disk, and this may be a thread of the runtime.
+            self.shared.signals.give_back();
+        }
         if rest {
             // Much was pinned: the writer thread forgets it in steps. A closed engine need not.
             let _ = self.shared.queue.push(Request::Forget);

@@ -175,6 +175,11 @@ impl State {
         self.undo.forget(horizon, steps)
     }
 
+    /// Whether the file of a retired segment is still open.
+    pub(crate) fn keeps_retired(&self) -> bool {
+        self.retired > 0
+    }
+
     /// Forgets the retired segments that no snapshot needs. Their files were removed: closing them gives their space back,
     /// which takes time, and is left to the caller.
     #[must_use = "drop them when the lock is free: everybody waits for it"]

@@ -49,6 +49,7 @@ impl Upkeep {
                 Work::Stop => return,
                 Work::Hint(segment) => self.hint(segment),
                 Work::Spare => self.spare(),
+                Work::GiveBack => self.give_back(),
                 Work::Check => self.reclaim_worst(),
                 Work::Reclaim(answer) => {
                     let done = self.reclaim_all();

@@ -56,6 +56,8 @@ struct Disk {
     files: Vec<Content>,
     capacity: Option<usize>,
     faults: Faults,
+    /// How many files were given back.
+    given_back: u64,
     /// Each open file has a reference.
     open: Arc<()>,
     /// The most that were open at a time.
@@ -128,6 +130,10 @@ impl SimFs {
 
     pub(crate) fn taken(&self) -> usize {
         self.disk.lock().taken()
+    }
+
+    pub(crate) fn given_back(&self) -> u64 {
+        self.disk.lock().given_back
     }
 
     /// The most files that were open at a time.
@@ -423,6 +429,16 @@ impl File for SimFile {
 
     fn sync_all(&self) -> io::Result<()> {
         self.sync_data()
+    }
+
+    fn give_back(&mut self) -> io::Result<()> {
+        self.fs.alive()?;
+        let mut disk = self.fs.disk.lock();
+        if disk.files[self.id].names == 0 {
+            disk.files[self.id] = Content::default();
+            disk.given_back += 1;
+        }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -8,7 +8,7 @@ use base::{Clock, SystemClock};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Engine, ReadError, Write};
 
-use super::{dump, open, put, small};
+use super::{delete, dump, open, put, small};
 use crate::fs::sim::SimFs;
 use crate::{Config, EmbeddedEngine, OpenError};
 
@@ -286,4 +286,22 @@ async fn data_that_never_changes_does_not_keep_the_deletions_of_other_keys() {
     assert!(usage.total_bytes < usage.live_bytes * 13 / 10 + (40 << 10), "{usage:?}");
     engine.close().await;
     assert_eq!(dump(&open(&fs).unwrap()).await.len(), 48);
+}
+
+#[tokio::test]
+async fn retired_segments_are_given_back_in_steps_and_only_when_the_last_snapshot_that_needs_them_has_ended()
+{
+    let fs = SimFs::default();
+    let engine = open(&fs).unwrap();
+    engine.commit(put("a", vec![1; 3000])).await.unwrap();
+    let snapshot = engine.snapshot().await.unwrap();
+    engine.commit(delete("a")).await.unwrap();
+    engine.reclaim().await.unwrap();
+    let retired = engine.stats().segments_retired;
+    assert_eq!((retired > 0, fs.given_back()), (true, 0));
+    assert_eq!(snapshot.get(b"a").await.unwrap().unwrap(), vec![1; 3000]);
+    drop(snapshot);
+    // It waits for what the upkeep was asked before.
+    engine.reclaim().await.unwrap();
+    assert_eq!(fs.given_back(), engine.stats().segments_retired);
 }

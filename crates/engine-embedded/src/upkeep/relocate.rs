@@ -236,6 +236,7 @@ impl Upkeep {
         while let Some(work) = self.shared.signals.take_urgent() {
             match work {
                 Work::Spare => self.spare(),
+                Work::GiveBack => self.give_back(),
                 Work::Hint(segment) => self.hint(segment),
                 Work::Stop | Work::Check | Work::Reclaim(_) | Work::Nothing => {}
             }
@@ -358,6 +359,11 @@ impl Upkeep {
         if let Err(error) = fs.remove(&segment_name(segment)).and_then(|()| fs.sync_dir()) {
             warn!(segment, %error, "could not remove a retired segment");
         }
+        self.give_back();
+    }
+
+    /// Gives back the space of the retired segments that no snapshot needs.
+    pub(super) fn give_back(&self) {
         let files = self.shared.state.write().forget_files();
         for mut file in files {
             // One that a read still has is given back at once, when that ends. So is what an error leaves.

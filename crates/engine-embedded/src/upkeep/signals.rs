@@ -12,6 +12,8 @@ pub(crate) enum Work {
     Hint(u32),
     /// Prepare the file of the next segment.
     Spare,
+    /// Give back the space of retired segments that no snapshot needs any more.
+    GiveBack,
     /// Rewrite segments if too much is dead.
     Check,
     /// Rewrite what is worth it, and say when it is done.
@@ -31,6 +33,7 @@ struct Wanted {
     /// At most one per segment file.
     hints: VecDeque<u32>,
     spare: bool,
+    give_back: bool,
     check: bool,
     /// One per caller of `reclaim` that waits.
     reclaims: Vec<oneshot::Sender<Result<(), ReadError>>>,
@@ -43,6 +46,9 @@ impl Wanted {
         // The next segment first: commits may wait for it.
         if std::mem::take(&mut self.spare) {
             return Some(Work::Spare);
+        }
+        if std::mem::take(&mut self.give_back) {
+            return Some(Work::GiveBack);
         }
         // On a full disk a hint would take the space that is looked for.
         if self.full || self.hints.len() <= HINTS_WAITING_MAX {
@@ -83,6 +89,11 @@ impl Signals {
 
     pub(crate) fn prepare_spare(&self) {
         self.set(|wanted| wanted.spare = true);
+    }
+
+    /// A snapshot has ended that may have needed retired segments.
+    pub(crate) fn give_back(&self) {
+        self.set(|wanted| wanted.give_back = true);
     }
 
     pub(crate) fn check(&self) {
