@@ -265,12 +265,16 @@ async fn it_waits_for_pd_alive_and_not_ready() {
     let (pd, address, prefix) = (free_address(), free_address(), unique_prefix());
     let url = format!("--listen-client-urls=http://{address}");
     let store = [format!("--pd-endpoints={pd}"), format!("--key-prefix={prefix}")];
-    let mut server = Program::start(&[&url, FREE_PEER_PORT, "--engine=tikv", &store[0], &store[1]]);
+    let observed = format!("http://{}", free_address());
+    let metrics = format!("--listen-metrics-urls={observed}");
+    let mut server = Program::start(&[&url, &metrics, FREE_PEER_PORT, "--engine=tikv", &store[0], &store[1]]);
     let waiting = server.log_line("waiting for TiKV");
     assert!(waiting.contains(&format!("no PD is ready at {pd}")), "{waiting}");
     assert_eq!(http(&address, "/livez").0, 200);
     let (status, body) = http(&address, "/readyz");
     assert!(status == 503 && body.contains("TiKV's PD does not answer"), "{status} {body}");
+    let top = output(&["top", &format!("--endpoint={observed}")], &[]);
+    assert!(text(&top.stderr).contains("not ready: TiKV's PD does not answer"), "{top:?}");
     let channel = connect(&address).await;
     // Clients of gRPC that know other servers ask those; who knows only this one waits.
     let early = tokio::task::spawn(async move { put(&channel, "a", "1").await });

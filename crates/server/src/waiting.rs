@@ -23,7 +23,7 @@ use tracing::debug;
 
 use crate::clients::Observers;
 use crate::grpc::is_grpc;
-use crate::serve::Listener;
+use crate::serve::{Listener, Serves};
 use crate::socket::{Socket, speaks_http2_only};
 
 /// A connection that has not said by then what it speaks is left to the server. Probes ask at once.
@@ -80,7 +80,8 @@ async fn answer_connection(listener: &Listener, connection: (TcpStream, SocketAd
     let Some((stream, _)) = &unread.connection else { return };
     let speaks_http2_only = speaks_http2_only(stream, listener.tls.is_some());
     let speaks_http2_only = match tokio::time::timeout(SILENT_TIME_MAX, speaks_http2_only).await {
-        Ok(Ok(true)) | Err(_) => return,
+        Ok(Ok(true)) if listener.serves != Serves::Observation => return,
+        Err(_) => return,
         Ok(told) => told,
     };
     let Some((stream, peer)) = unread.connection.take() else { return };
@@ -152,7 +153,6 @@ fn answer<B>(request: &Request<B>, why: &str) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::serve::Serves;
     use http_body_util::BodyExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

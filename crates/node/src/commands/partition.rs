@@ -214,6 +214,13 @@ async fn ask<T>(
             Err(status) if status.code() == Code::Unavailable || is_of_the_connection(&status) => {
                 told(&status)
             }
+            // The refusal says nothing of the call before.
+            Err(status) if turn > 0 => {
+                return Err(PartitionFailure::Undetermined(format!(
+                    "asked again: {}",
+                    PartitionFailure::from(status)
+                )));
+            }
             answer => return Ok(answer?),
         };
         if SystemClock.now() >= late {
@@ -308,7 +315,34 @@ fn key(text: &str) -> Result<Bytes, String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::{Command, FromArgMatches};
+    use tokio_stream::wrappers::TcpListenerStream;
+    use tonic::service::Routes;
+    use tonic::transport::Server;
+
     use super::*;
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the server ends with the test's runtime")]
+    async fn a_refusal_behind_a_call_that_may_have_been_carried_out_does_not_say_that_nothing_was_done() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoints = format!("--endpoints={}", listener.local_addr().unwrap());
+        tokio::spawn(
+            Server::builder().serve_with_incoming(Routes::default(), TcpListenerStream::new(listener)),
+        );
+        let given =
+            ClientArguments::augment_args(Command::new("test")).get_matches_from(["test", &endpoints]);
+        let client = ClientArguments::from_arg_matches(&given).unwrap();
+        for is_first_unanswered in [false, true] {
+            let call = async |_, is_again: bool| match is_first_unanswered && !is_again {
+                true => Err::<(), _>(Status::unavailable("leader changed")),
+                false => Err(Status::not_found("no such server")),
+            };
+            let said = ask(&client, call).await.unwrap_err().to_string();
+            assert!(said.contains("no such server"), "{said}");
+            assert_eq!(said.contains("whether it was done"), is_first_unanswered, "{said}");
+        }
+    }
 
     #[test]
     fn a_key_is_typed_as_it_is_shown() {
