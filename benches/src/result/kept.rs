@@ -1,4 +1,4 @@
-//! What the documents show of the run in `results/default.json`: their tables and plots are made here, and a test fails where one differs.
+//! What the documents show of the runs in `results/default.json` and `results/every.json`: their tables and plots are made here, and a test fails where one differs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -122,6 +122,27 @@ impl Results {
         markdown(&std::iter::once(String::new()).chain(head).collect::<Vec<_>>(), rows.iter().map(line))
     }
 
+    /// CPU time and rate of every store in every row, and seconds of starts.
+    fn of_every_store(&self) -> String {
+        let stores = [("orlop", "Orlop"), ("etcd", "etcd"), ("kine", "kine"), ("tikv-3", "three on TiKV")];
+        let cell = |row: &str, system| {
+            let median = |number: Number| Some(self.spread(row, system, number)?.median);
+            let extra = |name| Some(self.spread(row, system, |it| it.extra.get(name).copied())?.median);
+            match (extra("start s"), extra("worst p99.9 ms, quiet").zip(extra("worst p99.9 ms, then"))) {
+                (Some(seconds), _) => Some(format!("{seconds:.2} s")),
+                (_, Some((quiet, then))) => Some(format!("{}, then {} ms", grouped(quiet), grouped(then))),
+                _ => Some(format!("{:.1} µs, {}/s", median(|it| it.server_cpu_us)?, self.rate(row, system))),
+            }
+        };
+        let line = |row: &str| {
+            let cells = stores.map(|(system, _)| cell(row, system).unwrap_or_default());
+            std::iter::once(format!("`{row}`")).chain(cells).collect()
+        };
+        let head: Vec<_> =
+            std::iter::once("").chain(stores.map(|(_, name)| name)).map(String::from).collect();
+        markdown(&head, self.rows().into_iter().map(line))
+    }
+
     /// CPU time of each load by the number of keys.
     fn by_size(&self) -> String {
         let rows = self.rows();
@@ -171,6 +192,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("lists", run.side_by_side(&SEVERAL, &stores)),
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
         ("sizes", run.by_size()),
+        ("every", kept("every").of_every_store()),
     ];
     let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench prints it: medians, with the least and the most.\n";
     have([

@@ -107,6 +107,8 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
     }
     let objects = fill(stage, OTHERS, UPDATED_OBJECTS, value_bytes).await?;
     let every = stage.scale.compact_every;
+    // A disk that discards what was freed stalls for seconds after the store of the system before was removed, which would count as quiet.
+    SystemClock.sleep_until(SystemClock.now() + every / 3).await;
     let quiet = every * 2;
     let pace = Pace { clients: UPDATE_CLIENTS, time: every * 4, rate: Some(UPDATES_PER_SEC) };
     let (updates, link, began) = (updating(stage, &objects, pace), stage.link.clone(), SystemClock.now());
