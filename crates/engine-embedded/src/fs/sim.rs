@@ -434,8 +434,8 @@ impl File for SimFile {
     fn give_back(&mut self) -> io::Result<()> {
         self.fs.alive()?;
         let mut disk = self.fs.disk.lock();
-        if disk.files[self.id].names == 0 {
-            disk.files[self.id] = Content::default();
+        if !disk.names.values().any(|&id| id == self.id) {
+            disk.files[self.id] = Content { names: disk.files[self.id].names, ..Content::default() };
             disk.given_back += 1;
         }
         Ok(())
