@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use engine::ReadError;
+use layout::Span;
 use layout::object::{Object, key_of, meta_of};
 use model::{ChangeKind, Key, KeyMeta, KeyRange, LeaseId, Revision};
 
@@ -66,6 +67,9 @@ pub(crate) struct Objects {
 /// The index beside the objects.
 struct Index {
     pages: Pages,
+    /// What lies behind these. A part does not look for index records beyond its objects: the engine may have to pass millions of
+    /// deleted keys or of versions for the next one, and would again for each part.
+    beyond: Span,
     next: Option<(Key, KeyMeta, Bytes)>,
     /// Keys whose leases are to be looked up.
     attached: Vec<(Key, LeaseId)>,
@@ -81,13 +85,21 @@ impl Checking<'_> {
             of_objects.start = record;
         }
         let mut index =
-            Index { pages: Pages::of(of_index, Phase::Objects), next: None, attached: Vec::new() };
-        self.advance(&mut index).await?;
+            Index { pages: Pages::empty(Phase::Objects), beyond: of_index, next: None, attached: Vec::new() };
+        if part.bytes_max == u64::MAX {
+            // Of a whole check, whose pages can all be full.
+            self.extend(&mut index, None).await?;
+        }
         let mut pages = Pages::of_objects(of_objects, Phase::Objects);
         let (mut sum, mut last, mut next) = (Sum::default(), None::<Version>, None);
         while let Some((record, value)) = pages.next(self).await? {
             self.report.objects += 1;
             let Some(version) = self.version(record, value) else { continue };
+            if self.space.index_key(version.key.as_slice()) >= index.beyond.start {
+                let of_page = pages.last_ready().and_then(|record| self.space.decode_object_key(record).ok());
+                let through = of_page.as_ref().map_or(&version.key, |(key, _)| key);
+                self.extend(&mut index, Some(&through.successor())).await?;
+            }
             if let Some(done) = last.take_if(|last| last.key != version.key) {
                 self.newest(&mut index, &done).await?;
             }
@@ -104,6 +116,9 @@ impl Checking<'_> {
                 if next.is_some() {
                     break;
                 }
+            } else {
+                // A page that falls just short of the part is not followed by another whole one.
+                pages.bytes_max = usize::try_from(part.bytes_max - self.read_bytes).unwrap_or(usize::MAX);
             }
         }
         let behind = next.as_ref().map(|next| &next.key);
@@ -111,6 +126,7 @@ impl Checking<'_> {
         if let Some(done) = last.filter(|last| Some(&last.key) != behind) {
             self.newest(&mut index, &done).await?;
         }
+        self.extend(&mut index, behind).await?;
         self.index_only(&mut index, behind).await?;
         self.look_up_leases(&mut index).await?;
         Ok(Objects { sum, next })
@@ -277,6 +293,16 @@ impl Checking<'_> {
             self.advance(index).await?;
         }
         Ok(())
+    }
+
+    /// Has the index be read up to before a key, or to its end.
+    async fn extend(&mut self, index: &mut Index, until: Option<&Key>) -> Result<(), ReadError> {
+        let end = until.map_or_else(|| index.beyond.end.clone(), |key| self.space.index_key(key.as_slice()));
+        if end > index.beyond.start {
+            let start = std::mem::replace(&mut index.beyond.start, end.clone());
+            index.pages.extend(Span { start, end });
+        }
+        if index.next.is_none() { self.advance(index).await } else { Ok(()) }
     }
 
     /// Goes to the next index record that can be read.

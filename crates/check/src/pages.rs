@@ -22,16 +22,37 @@ pub(crate) struct Pages {
     ready: VecDeque<(Bytes, Option<Bytes>)>,
     phase: Phase,
     records_max: usize,
+    /// Of the next page, where that is less than those of the check.
+    pub(crate) bytes_max: usize,
 }
 
 impl Pages {
     pub(crate) fn of(span: Span, phase: Phase) -> Pages {
+        let mut pages = Pages::empty(phase);
+        pages.extend(span);
+        pages
+    }
+
+    /// Of no record, until they are [extended](Pages::extend).
+    pub(crate) fn empty(phase: Phase) -> Pages {
         Pages {
-            rest: Some(KeySpan { start: span.start, end: Some(span.end) }),
+            rest: None,
             ready: VecDeque::new(),
             phase,
             records_max: RECORDS_PER_PAGE_MAX,
+            bytes_max: usize::MAX,
         }
+    }
+
+    /// Goes on with a span that begins where the last one ends.
+    pub(crate) fn extend(&mut self, Span { start, end }: Span) {
+        let start = self.rest.take().map_or(start, |rest| rest.start);
+        self.rest = Some(KeySpan { start, end: Some(end) });
+    }
+
+    /// The key of the last record that was read from the engine, unless it was handed out.
+    pub(crate) fn last_ready(&self) -> Option<&Bytes> {
+        self.ready.back().map(|(key, _)| key)
     }
 
     /// Of object records.
@@ -68,7 +89,7 @@ impl Pages {
             span,
             direction: Direction::Forward,
             records_max: self.records_max,
-            bytes_max: checking.bytes_per_page,
+            bytes_max: checking.bytes_per_page.min(self.bytes_max),
             values: true,
         };
         let page = match checking.snapshot.scan(&scan).await {
@@ -98,7 +119,7 @@ impl Pages {
     ) -> Result<(), ReadError> {
         let mut bytes = 0;
         for (key, _) in keys {
-            if bytes >= checking.bytes_per_page.max(1) {
+            if bytes >= checking.bytes_per_page.min(self.bytes_max).max(1) {
                 self.rest = Some(KeySpan { start: key, end });
                 break;
             }

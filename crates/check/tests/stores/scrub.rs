@@ -54,6 +54,18 @@ async fn a_sound_store_that_changes_between_all_parts_is_never_said_to_be_damage
 }
 
 #[tokio::test]
+async fn a_part_reads_no_index_record_beyond_its_objects() {
+    let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
+    for number in 0..20 {
+        machine.put(&format!("k{number}"), "", LeaseId::NONE).await;
+    }
+    let (told, parts) = pass(machine.engine.as_ref(), TINY_BYTES).await;
+    assert!(told.is_empty() && parts.len() > 20);
+    assert_eq!(parts.iter().map(|part| part.report.keys).sum::<u64>(), 20);
+    machine.stop().await;
+}
+
+#[tokio::test]
 async fn a_pass_gets_past_a_key_that_is_written_faster_than_it_is_read() {
     let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
     machine.put("later", "", LeaseId::NONE).await;
