@@ -1,9 +1,9 @@
 use std::ops::Range;
 
-use base::{fit, fit_if_sparse};
+use base::{fit, fit_if_sparse, make_room};
 
 use super::entry::Entry;
-use super::keys::{Keys, make_room};
+use super::keys::Keys;
 use super::tags::{Tagged, Tags};
 
 /// The keys of a block and their entries, named by their places in the order of the keys. Entries lie as they came: an insertion

@@ -1,6 +1,6 @@
 use std::cmp::Ordering;
 
-use base::{fit, fit_if_sparse};
+use base::{fit, fit_if_sparse, make_room};
 
 /// Keys in ascending order, packed into one piece of memory: what all begin with once, and behind it the rest of each.
 ///
@@ -115,13 +115,6 @@ impl Keys {
 
 fn offset(at: usize) -> u32 {
     u32::try_from(at).expect("a block is split by its bytes too, and no request has a key of a gigabyte")
-}
-
-/// Makes room for `more`, by an eighth at a time. These lists are most of an index's memory, and doubling would leave a third of it unused.
-pub(super) fn make_room<T>(list: &mut Vec<T>, more: usize) {
-    if list.capacity() - list.len() < more {
-        list.reserve_exact(more + list.len() / 8);
-    }
 }
 
 #[cfg(test)]
