@@ -7,7 +7,7 @@ use base::SeededRandom;
 use bytes::Bytes;
 use engine::{Direction, Engine, KeySpan, ReadError, Scan};
 use engine_embedded::fuzzing::Directory;
-use engine_embedded::{Config, EmbeddedEngine, OpenError};
+use engine_embedded::{Config, EmbeddedEngine, OpenError, Siblings};
 
 /// Every record that an engine shows.
 pub(crate) type Records = BTreeMap<Bytes, Bytes>;
@@ -18,6 +18,7 @@ pub(crate) fn config() -> Config {
     config.segment_bytes = 4 << 10;
     config.reserve_bytes = 0;
     config.random = Arc::new(SeededRandom::new(1));
+    config.siblings = Siblings::new("key 0".into(), "key 3".into()).expect("they are in order");
     config
 }
 

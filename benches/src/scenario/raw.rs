@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Batch, Engine};
-use engine_embedded::{Config, EmbeddedEngine};
+use engine_embedded::{Config, EmbeddedEngine, Siblings};
 use tikv_client::transaction::HeartbeatOption;
 use tikv_client::{CheckLevel, TransactionClient, TransactionOptions};
 
@@ -62,15 +62,18 @@ const LOG_BYTES: usize = 32;
 impl Records {
     fn of(&self, objects: usize) -> Vec<(Bytes, Bytes)> {
         let first = self.next.replace(self.next.get() + objects as u64);
-        let keys = (first..).take(objects).map(|number| PODS.key(number));
         let mut records = Vec::with_capacity(2 * objects + 1);
         let mut logged = Vec::new();
-        for key in keys {
+        for number in (first..).take(objects) {
+            let key = PODS.key(number);
             logged.extend_from_slice(&key);
             logged.extend_from_slice(&[0; LOG_BYTES]);
-            let under = |kind: &[u8]| Bytes::from([kind, &key].concat());
-            records.push((under(b"o"), Bytes::from([&key, self.value.as_ref()].concat())));
-            records.push((under(b"i"), Bytes::from_static(&[0; INDEX_BYTES])));
+            let under = |kind: &[u8], revision: &[u8]| Bytes::from([kind, &key, revision].concat());
+            records.push((
+                under(b"o", &number.to_be_bytes()),
+                Bytes::from([&key, self.value.as_ref()].concat()),
+            ));
+            records.push((under(b"i", &[]), Bytes::from_static(&[0; INDEX_BYTES])));
         }
         records.push((Bytes::from(format!("l{first:020}")), logged.into()));
         records
@@ -105,7 +108,9 @@ async fn below_one_process(stage: &mut Stage<'_>, records: Rc<Records>) -> Resul
         }
         let row = format!("raw/engine-{objects}");
         if stage.wants(&row) {
-            let engine = Rc::new(EmbeddedEngine::open(Config::new(dir.join(format!("engine-{objects}"))))?);
+            let siblings = Siblings::new("i".into(), "o".into()).ok_or("the prefixes are out of order")?;
+            let config = Config { siblings, ..Config::new(dir.join(format!("engine-{objects}"))) };
+            let engine = Rc::new(EmbeddedEngine::open(config)?);
             let (records, committing) = (records.clone(), engine.clone());
             let operation = move |_: Turn| {
                 let (engine, records) = (committing.clone(), records.clone());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base::{Clock, SystemClock};
 use engine::{Batch, Direction, Engine, KeySpan, Scan};
-use engine_embedded::{Config, EmbeddedEngine};
+use engine_embedded::{Config, EmbeddedEngine, Siblings};
 
 struct Options {
     keys: u64,
@@ -109,8 +109,9 @@ async fn main() {
         || std::env::temp_dir().join(format!("orlop-load-{}", std::process::id())),
         std::path::PathBuf::from,
     );
+    let config = Config { siblings: Siblings::new("i".into(), "o".into()).unwrap(), ..Config::new(&dir) };
     let begun = SystemClock.now();
-    let engine = EmbeddedEngine::open(Config::new(&dir)).unwrap();
+    let engine = EmbeddedEngine::open(config.clone()).unwrap();
     println!(
         "first open took {:?} ({:?} CPU); RSS {} MiB, {:?}",
         SystemClock.now() - begun,
@@ -156,7 +157,7 @@ async fn main() {
     drop(engine);
     println!("close took {:?}", SystemClock.now() - begun);
     let begun = SystemClock.now();
-    let engine = EmbeddedEngine::open(Config::new(&dir)).unwrap();
+    let engine = EmbeddedEngine::open(config).unwrap();
     println!(
         "open took {:?}; RSS {} MiB, index {} MiB, {:?}",
         SystemClock.now() - begun,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use base::{Clock, Random, SystemClock, SystemRandom};
 
 use crate::error::OpenError;
+use crate::index::Siblings;
 
 const MIB: u64 = 1 << 20;
 
@@ -40,6 +41,8 @@ pub struct Config {
     /// Bytes that the files should stay below (default: none). Near that, segments are rewritten as soon as a tenth is dead, not a
     /// third. Nothing is refused here.
     pub quota_bytes: Option<u64>,
+    /// Which keys are alike (default: none).
+    pub siblings: Siblings,
     /// The clock for measurements.
     pub clock: Arc<dyn Clock>,
     /// The randomness that makes segments of different directories unlike each other.
@@ -57,6 +60,7 @@ impl Config {
             reserve_bytes: 48 * MIB,
             queue_bytes_max: 64 * MIB,
             quota_bytes: None,
+            siblings: Siblings::default(),
             clock: Arc::new(SystemClock),
             random: Arc::new(SystemRandom),
             observer: None,

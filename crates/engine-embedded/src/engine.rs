@@ -182,11 +182,7 @@ impl Engine for EmbeddedEngine {
         if let Some(reason) = &state.closed {
             return Err(ReadError::Closed(reason.clone()));
         }
-        let bounds = state.index.leaf_bounds(&span.start, span.end.as_deref());
-        let pieces = pieces.clamp(1, PIECES_MAX).min(bounds.len() + 1);
-        Ok((1..pieces)
-            .map(|piece| Bytes::copy_from_slice(bounds[piece * (bounds.len() + 1) / pieces - 1]))
-            .collect())
+        Ok(state.index.split_points(&span, pieces.min(PIECES_MAX)))
     }
 
     async fn verify(&self, at: FilePlace, bytes_max: usize) -> Result<Verified, ReadError> {

@@ -48,6 +48,7 @@ mod zeros;
 pub use config::{Config, Observer};
 pub use engine::EmbeddedEngine;
 pub use error::OpenError;
+pub use index::Siblings;
 pub use read_only::ReadOnlyEngine;
 pub use recover::is_unmade;
 pub use shared::Stats;

@@ -123,7 +123,7 @@ pub(crate) fn recover(fs: &dyn Fs, config: &Config) -> Result<Recovered, OpenErr
     (segment.len, segment.sealed) = (active.end, active.sealed);
     segments.insert(last, segment);
     runs.push(Run { segment: last, source: RunSource::Items(scanned.items) });
-    let index = reader.index(runs, &mut segments)?;
+    let index = reader.index(runs, &mut segments, &config.siblings)?;
     Ok(Recovered { index, segments, active, next_seq: scanned.next_seq, reserve })
 }
 
@@ -194,7 +194,7 @@ fn create(fs: &dyn Fs, config: &Config) -> Result<Recovered, OpenError> {
     let mut segment = Segment::new(active.file.clone());
     segment.len = active.end;
     let segments = BTreeMap::from([(1, segment)]);
-    Ok(Recovered { index: Index::new(), segments, active, next_seq: 2, reserve })
+    Ok(Recovered { index: Index::new(config.siblings.clone()), segments, active, next_seq: 2, reserve })
 }
 
 /// The bytes that are set aside for emptying a full disk.

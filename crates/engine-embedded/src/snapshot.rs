@@ -169,6 +169,8 @@ impl Snapshot for EmbeddedSnapshot {
         let mut page = Page::new(scan);
         let mut span = Some(scan.span.clone());
         while let Some(rest) = span.take() {
+            // A page bounds what is found, not what lies between.
+            tokio::task::coop::consume_budget().await;
             let state = self.shared.state.read();
             if let Some(reason) = &state.closed {
                 return Err(ReadError::Closed(reason.clone()));

@@ -21,7 +21,7 @@ use crate::recover::recover;
 use crate::shared::Shared;
 use crate::state::State;
 use crate::writer::Writer;
-use crate::{Config, EmbeddedEngine, OpenError};
+use crate::{Config, EmbeddedEngine, OpenError, Siblings};
 
 /// Small segments, so that a test fills several.
 fn small() -> Config {
@@ -29,6 +29,8 @@ fn small() -> Config {
     config.segment_bytes = 16 << 10;
     config.reserve_bytes = 24 << 10;
     config.random = Arc::new(SeededRandom::new(1));
+    // Of the keys of the random histories.
+    config.siblings = Siblings::new("/some/prefix/1".into(), "/some/prefix/large/".into()).unwrap();
     config
 }
 

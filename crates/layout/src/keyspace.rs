@@ -72,6 +72,11 @@ impl KeySpace {
         Span { start: self.all(Kind::Meta).start, end: self.all(Kind::System).end }
     }
 
+    /// What the keys of index records begin with, and those of objects. Both go on with the user key, and a change writes one of each.
+    pub fn sibling_prefixes(&self) -> [Bytes; 2] {
+        [Kind::Index, Kind::Object].map(|kind| self.key(kind, 0).freeze())
+    }
+
     /// What follows the kind in `key`, if it is a key of this space and kind.
     pub(crate) fn strip(&self, kind: Kind, key: &Bytes) -> Option<Bytes> {
         let start = self.prefix.len() + 1;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use base::Supervisor;
 use engine::{Engine, MemoryEngine};
-use engine_embedded::{EmbeddedEngine, OpenError};
+use engine_embedded::{EmbeddedEngine, OpenError, Siblings};
+use layout::KeySpace;
 use server::{Metrics, while_waiting};
 use thiserror::Error;
 use tokio::sync::watch;
@@ -109,7 +110,7 @@ pub(crate) async fn open_engine(
                 clock: world.clock.clone(),
                 random: world.random.clone(),
                 observer: Some(Arc::new(EngineObserver::new(metrics.clone()))),
-                ..engine_embedded::Config::new(&config.data_dir)
+                ..embedded_config(&config.data_dir, &config.key_space)
             };
             let doors = open_to_clients(listeners);
             let engine = while_waiting(&doors, BEING_LOADED, open_embedded(settings)).await?;
@@ -134,6 +135,13 @@ pub(crate) fn tend(
     }
     #[cfg(not(feature = "tikv"))]
     let _ = (config, world, engine, supervisor, leading);
+}
+
+/// The default settings of an embedded engine for the records of `space`.
+pub(crate) fn embedded_config(dir: &Path, space: &KeySpace) -> engine_embedded::Config {
+    let [of_index, of_objects] = space.sibling_prefixes();
+    let siblings = Siblings::new(of_index, of_objects).expect("index records lie below objects");
+    engine_embedded::Config { siblings, ..engine_embedded::Config::new(dir) }
 }
 
 async fn open_embedded(settings: engine_embedded::Config) -> Result<Arc<dyn Engine>, EngineError> {

@@ -1,4 +1,4 @@
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
 /// Values of at most this many bytes are kept in the index itself: reading a million small records then costs no
 /// file access, and the location beside it would take a third of that anyway.
@@ -59,18 +59,12 @@ impl Entry {
 }
 
 /// Appends a number in groups of 7 bits, lowest first.
-pub(crate) fn put_varint(out: &mut impl BufMut, mut number: u64) {
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
-        out.put_u8((number as u8) | 0x80);
+        out.push((number as u8) | 0x80);
         number >>= 7;
     }
-    out.put_u8(number as u8);
-}
-
-/// The bytes that `put_varint` writes.
-pub(crate) fn varint_len(number: u64) -> usize {
-    let bits = u64::BITS - (number | 1).leading_zeros();
-    bits.div_ceil(7) as usize
+    out.push(number as u8);
 }
 
 /// Takes a number that `put_varint` wrote off the front of `bytes`; what is missing reads as zero.
@@ -113,7 +107,6 @@ mod tests {
         for number in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, number);
-            assert_eq!(bytes.len(), varint_len(number));
             let mut rest = bytes.as_slice();
             assert_eq!((take_varint(&mut rest), rest.len()), (number, 0));
         }

@@ -1,259 +1,266 @@
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::hint::black_box;
-use std::ops::BitXor;
+use std::ops::{BitXor, Range};
 
-use base::{fit, fit_if_sparse};
-use bytes::BufMut;
+use base::{fit, fit_if_sparse, make_room};
 
-use super::entry::{put_varint, take_varint, varint_len};
+use super::entry::{put_varint, take_varint};
 
-/// A leaf is split when it has more entries. Larger leaves share their prefix better; smaller ones cost less to
-/// change, as a change moves half a leaf's bytes.
-pub(crate) const LEAF_ENTRIES_MAX: usize = 64;
-/// A leaf is split when it has more bytes, so that long keys do not make changes slow.
-const LEAF_BYTES_MAX: usize = 16 << 10;
-/// A leaf with fewer entries is joined with its neighbour if the two fit well into one.
-pub(crate) const LEAF_ENTRIES_MIN: usize = 16;
+/// A leaf is split when it has more rows: a search steps over half of them.
+pub(super) const LEAF_ROWS_MAX: usize = 128;
+/// And when it has more bytes: a change moves half of them. Each leaf takes some 200 beside its rows.
+pub(super) const LEAF_BYTES_MAX: usize = 4 << 10;
+/// A first key of more than a quarter of that does not count, up to so many bytes: else each of its versions would have a leaf, and
+/// all of the key there. A scan backwards writes the keys of a leaf out.
+const UNCOUNTED_KEY_BYTES_MAX: usize = 16 << 10;
 
-/// A sorted run of keys, each with opaque bytes (its payload), packed: the prefix that all keys share is stored
-/// once, at the front of `data`; entry `i` is at `offsets[i]`: the length of the rest of its key, that rest, and
-/// its payload up to the next entry.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Leaf {
-    prefix_len: usize,
-    offsets: Vec<u32>,
+/// A sorted run of keys, each with opaque bytes (its payload), front-coded as in a block of LevelDB: a row has only that part of its
+/// key in which it differs from the one before. Of the versions of an object that is the end of the revision.
+#[derive(Debug, Default)]
+pub(super) struct Leaf {
     data: Vec<u8>,
+    len: usize,
+}
+
+/// As it is stored: `shared` and the two lengths as varints, then the bytes.
+#[derive(Clone, Copy)]
+struct Row<'a> {
+    /// How many bytes the key begins with as the one before does: all of them, which a search relies on.
+    shared: usize,
+    suffix: &'a [u8],
+    payload: &'a [u8],
+}
+
+impl<'a> Row<'a> {
+    fn new(key: &'a [u8], shared: usize, payload: &'a [u8]) -> Row<'a> {
+        Row { shared, suffix: &key[shared..], payload }
+    }
+
+    /// It is all that a step of a search does.
+    #[inline(always)]
+    fn take(bytes: &mut &'a [u8]) -> Option<Row<'a>> {
+        let (&[shared, suffix_len, payload_len], rest) = bytes.split_first_chunk()?;
+        let ([shared, suffix_len, payload_len], rest) = match (shared | suffix_len | payload_len) < 0x80 {
+            true => ([shared.into(), suffix_len.into(), payload_len.into()], rest),
+            false => Row::long_numbers(bytes),
+        };
+        *bytes = rest;
+        Some(Row { shared, suffix: bytes.split_off(..suffix_len)?, payload: bytes.split_off(..payload_len)? })
+    }
+
+    #[cold]
+    fn long_numbers(mut bytes: &[u8]) -> ([usize; 3], &[u8]) {
+        (std::array::from_fn(|_| take_varint(&mut bytes) as usize), bytes)
+    }
+
+    fn put(self, out: &mut Vec<u8>) {
+        for number in [self.shared, self.suffix.len(), self.payload.len()] {
+            put_varint(out, number as u64);
+        }
+        out.extend_from_slice(self.suffix);
+        out.extend_from_slice(self.payload);
+    }
+}
+
+/// Where a key is in a leaf, or would be, until that is changed.
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    /// Where the first row begins whose key is not below it.
+    start: usize,
+    /// What it shares with the key before, and with that of this row.
+    with_before: usize,
+    with_row: usize,
+    is_found: bool,
+}
+
+/// Goes through the rows of one leaf.
+#[derive(Default)]
+pub(super) struct Cursor {
+    /// Where the next row begins.
+    next: usize,
+    /// Of the row that it has come to.
+    pub(super) key: Vec<u8>,
+}
+
+impl Cursor {
+    pub(super) fn is_behind(&self, leaf: &Leaf) -> bool {
+        self.next == leaf.data.len()
+    }
+
+    /// Goes to the next row, and returns its payload.
+    pub(super) fn advance<'a>(&mut self, leaf: &'a Leaf) -> Option<&'a [u8]> {
+        let (row, end) = leaf.row_at(self.next)?;
+        self.key.truncate(row.shared);
+        self.key.extend_from_slice(row.suffix);
+        self.next = end;
+        Some(row.payload)
+    }
 }
 
 impl Leaf {
-    pub(crate) fn len(&self) -> usize {
-        self.offsets.len()
+    pub(super) fn len(&self) -> usize {
+        self.len
     }
 
     /// Bytes of memory that the leaf takes.
-    pub(crate) fn memory(&self) -> usize {
-        size_of::<Leaf>() + self.offsets.capacity() * size_of::<u32>() + self.data.capacity()
+    pub(super) fn memory(&self) -> usize {
+        size_of::<Leaf>() + self.data.capacity()
     }
 
-    pub(crate) fn is_overfull(&self) -> bool {
-        self.len() > LEAF_ENTRIES_MAX || (self.data.len() > LEAF_BYTES_MAX && self.len() > 1)
+    /// How full it is, by its rows or by its bytes: a full one has [`LEAF_BYTES_MAX`].
+    pub(super) fn weight(&self) -> usize {
+        let first_len = self.row_at(0).map_or(0, |(first, _)| first.suffix.len());
+        let uncounted =
+            if first_len > LEAF_BYTES_MAX / 4 { first_len.min(UNCOUNTED_KEY_BYTES_MAX) } else { 0 };
+        (self.data.len() - uncounted).max(self.len * (LEAF_BYTES_MAX / LEAF_ROWS_MAX))
     }
 
-    /// Whether this leaf and `next` fit into one with room to spare.
-    pub(crate) fn fits_with(&self, next: &Leaf) -> bool {
-        self.len() + next.len() <= LEAF_ENTRIES_MAX * 3 / 4
-            && self.data.len() + next.data.len() <= LEAF_BYTES_MAX / 2
+    /// The row that begins here, and where it ends.
+    fn row_at(&self, start: usize) -> Option<(Row<'_>, usize)> {
+        let mut rest = &self.data[start..];
+        Some((Row::take(&mut rest)?, self.data.len() - rest.len()))
     }
 
-    fn prefix(&self) -> &[u8] {
-        &self.data[..self.prefix_len]
-    }
-
-    fn span(&self, at: usize) -> (usize, usize) {
-        let end = self.offsets.get(at + 1).map_or(self.data.len(), |&offset| offset as usize);
-        (self.offsets[at] as usize, end)
-    }
-
-    /// The rest of the key of entry `at`, and its payload.
-    fn entry(&self, at: usize) -> (&[u8], &[u8]) {
-        let (start, end) = self.span(at);
-        let mut bytes = &self.data[start..end];
-        let suffix_len = take_varint(&mut bytes) as usize;
-        bytes.split_at(suffix_len)
-    }
-
-    /// The payload of entry `at`.
-    pub(crate) fn payload(&self, at: usize) -> &[u8] {
-        self.entry(at).1
-    }
-
-    /// Writes the key of entry `at` into `key`.
-    pub(crate) fn key_into(&self, at: usize, key: &mut Vec<u8>) {
-        key.clear();
-        key.extend_from_slice(self.prefix());
-        key.extend_from_slice(self.entry(at).0);
-    }
-
-    fn key(&self, at: usize) -> Vec<u8> {
-        let mut key = Vec::new();
-        self.key_into(at, &mut key);
-        key
-    }
-
-    /// Has the processor fetch the whole leaf, for a change that is to move half of it anyway. These loads do not wait for one another,
-    /// as each step of a search does for the one before: in a large index an insertion costs an eighth less.
-    pub(crate) fn prefetch(&self) {
+    /// Has the processor fetch the whole leaf. These loads do not wait for one another, as each step of a search does for the one before.
+    pub(super) fn prefetch(&self) {
         const CACHE_LINE_BYTES: usize = 64;
-        let offsets = self.offsets.iter().step_by(CACHE_LINE_BYTES / size_of::<u32>());
-        let data = self.data.iter().step_by(CACHE_LINE_BYTES);
-        black_box((offsets.fold(0_u32, BitXor::bitxor), data.fold(0_u8, BitXor::bitxor)));
+        black_box(self.data.iter().step_by(CACHE_LINE_BYTES).fold(0_u8, BitXor::bitxor));
     }
 
-    /// The position of `key`, or the position at which it would be inserted.
-    pub(crate) fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let prefix = self.prefix();
-        let head = &key[..key.len().min(prefix.len())];
-        match head.cmp(prefix) {
-            Ordering::Less => return Err(0),
-            Ordering::Greater => return Err(self.len()),
-            Ordering::Equal => {}
-        }
-        let suffix = &key[prefix.len()..];
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match self.entry(middle).0.cmp(suffix) {
-                Ordering::Less => low = middle + 1,
-                Ordering::Greater => high = middle,
-                Ordering::Equal => return Ok(middle),
+    /// No key is put together for this. A row that shares more with the key before it than `key` does is below `key`, as that one is;
+    /// one that shares less is above. Only the others are compared.
+    pub(super) fn find(&self, key: &[u8]) -> Place {
+        let (mut rest, mut with_before) = (self.data.as_slice(), 0);
+        loop {
+            let start = self.data.len() - rest.len();
+            let here = move |with_row, is_found| Place { start, with_before, with_row, is_found };
+            let Some(row) = Row::take(&mut rest) else { return here(0, false) };
+            if row.shared < with_before {
+                return here(row.shared, false);
+            }
+            if row.shared == with_before {
+                let more = shared_len(row.suffix, &key[with_before..]);
+                match row.suffix.get(more).cmp(&key.get(with_before + more)) {
+                    Ordering::Less => with_before += more,
+                    order => return here(with_before + more, order.is_eq()),
+                }
             }
         }
-        Err(low)
     }
 
-    /// Inserts an entry at the position that `find` named.
-    pub(crate) fn insert(&mut self, at: usize, key: &[u8], payload: &[u8]) {
-        if self.offsets.is_empty() {
-            self.data.clear();
-            self.data.extend_from_slice(key);
-            self.prefix_len = key.len();
-        } else if !key.starts_with(self.prefix()) {
-            self.rebuild(shared_len(self.prefix(), key));
+    /// The payload of the key that was looked for, if it is there.
+    pub(super) fn payload(&self, place: Place) -> Option<&[u8]> {
+        self.row_at(place.start).filter(|_| place.is_found).map(|(row, _)| row.payload)
+    }
+
+    /// Whether the key that was looked for lies behind all.
+    pub(super) fn is_end(&self, place: Place) -> bool {
+        place.start == self.data.len()
+    }
+
+    /// Before the first row whose key is not below `key`.
+    pub(super) fn cursor_at(&self, key: &[u8]) -> Cursor {
+        let place = self.find(key);
+        Cursor { next: place.start, key: key[..place.with_before].to_vec() }
+    }
+
+    /// Sets the payload of `key`, whose place this is. `room` is for putting rows together.
+    pub(super) fn set(&mut self, place: Place, key: &[u8], payload: &[u8], room: &mut Vec<u8>) {
+        room.clear();
+        Row::new(key, place.with_before, payload).put(room);
+        let there = self.row_at(place.start);
+        if let Some((next, _)) = there.filter(|_| !place.is_found) {
+            Row { shared: place.with_row, suffix: &next.suffix[place.with_row - next.shared..], ..next }
+                .put(room);
         }
-        let suffix = &key[self.prefix_len..];
-        let len = varint_len(suffix.len() as u64) + suffix.len() + payload.len();
-        let start = self.offsets.get(at).map_or(self.data.len(), |&offset| offset as usize);
-        self.offsets.insert(at, start as u32);
-        encode(&mut self.splice(at, start, start, len), suffix, payload);
+        self.splice(place.start..there.map_or(place.start, |(_, end)| end), room);
+        self.len += usize::from(!place.is_found);
     }
 
-    /// Replaces the payload of entry `at`.
-    pub(crate) fn replace(&mut self, at: usize, payload: &[u8]) {
-        let (_, end) = self.span(at);
-        let start = end - self.payload(at).len();
-        self.splice(at, start, end, payload.len()).copy_from_slice(payload);
-    }
-
-    /// Removes entry `at`.
-    pub(crate) fn remove(&mut self, at: usize) {
-        let (start, end) = self.span(at);
-        self.splice(at, start, end, 0);
-        self.offsets.remove(at);
+    /// Removes the key that was looked for, if it is there.
+    pub(super) fn remove(&mut self, place: Place, room: &mut Vec<u8>) {
+        let Some((row, mut end)) = self.row_at(place.start).filter(|_| place.is_found) else { return };
+        room.clear();
+        if let Some((next, its_end)) = self.row_at(end).filter(|(next, _)| next.shared > row.shared) {
+            // It inherits what it had left to this row.
+            let suffix = [&row.suffix[..next.shared - row.shared], next.suffix].concat();
+            Row { shared: row.shared, suffix: &suffix, ..next }.put(room);
+            end = its_end;
+        }
+        self.splice(place.start..end, room);
+        self.len -= 1;
         fit_if_sparse(&mut self.data);
     }
 
-    /// Makes room for `len` bytes in the place of `start..end`, which lies in entry `at`, and moves the offsets behind it.
-    fn splice(&mut self, at: usize, start: usize, end: usize, len: usize) -> &mut [u8] {
-        let old_len = self.data.len();
-        let tail_len = old_len - end;
-        let new_len = old_len - (end - start) + len;
-        if new_len > old_len {
-            // Growth in small exact steps: most leaves are near their final size, and doubling would cost more
-            // memory than the entries.
-            if new_len > self.data.capacity() {
-                self.data.reserve_exact(new_len - old_len + 128);
-            }
-            self.data.resize(new_len, 0);
-        }
-        self.data.copy_within(end..end + tail_len, start + len);
+    /// Puts `rows` in the place of these bytes.
+    fn splice(&mut self, old: Range<usize>, rows: &[u8]) {
+        let (old_len, end) = (self.data.len(), old.start + rows.len());
+        let new_len = old_len - old.len() + rows.len();
+        make_room(&mut self.data, new_len.saturating_sub(old_len));
+        self.data.resize(new_len.max(old_len), 0);
+        self.data.copy_within(old.end..old_len, end);
         self.data.truncate(new_len);
-        for offset in &mut self.offsets[at + 1..] {
-            *offset = (*offset as usize + len - (end - start)) as u32;
-        }
-        &mut self.data[start..start + len]
+        self.data[old.start..end].copy_from_slice(rows);
     }
 
-    /// Stores the entries again with a shared prefix of `prefix_len`, which is at most what all keys share.
-    fn rebuild(&mut self, prefix_len: usize) {
-        let mut rebuilt = Leaf::default();
-        rebuilt.data.reserve_exact(self.data.len() + self.len() * self.prefix_len.saturating_sub(prefix_len));
-        if self.len() > 0 {
-            rebuilt.data.extend_from_slice(&self.key(0)[..prefix_len]);
-            rebuilt.prefix_len = prefix_len;
-        }
-        rebuilt.extend(self, 0..self.len());
-        *self = rebuilt;
+    /// Adds a key behind the `last` one, which is empty where there is none.
+    pub(super) fn push(&mut self, last: &[u8], key: &[u8], payload: &[u8]) {
+        Row::new(key, shared_len(last, key), payload).put(&mut self.data);
+        self.len += 1;
     }
 
-    /// Appends entries of `other`, whose keys all start with this leaf's prefix and sort behind its entries.
-    fn extend(&mut self, other: &Leaf, range: std::ops::Range<usize>) {
-        let mut key = Vec::new();
-        for at in range {
-            other.key_into(at, &mut key);
-            self.offsets.push(self.data.len() as u32);
-            encode(&mut self.data, &key[self.prefix_len..], other.payload(at));
-        }
+    /// Splits off the rows from one of those with these numbers on, but not the first one; nothing where there is none. Returns them with
+    /// a key that separates the two: greater than all that stay, at most the first that goes.
+    ///
+    /// It splits where keys differ soonest (Bayer and Unterauer, "Prefix B-trees"): that key is short, and an object's records stay together.
+    pub(super) fn split(&mut self, among: Range<usize>) -> Option<(Vec<u8>, Leaf)> {
+        let mut rest = self.data.as_slice();
+        let rows =
+            std::iter::from_fn(|| Row::take(&mut rest)).enumerate().take(among.end).skip(among.start.max(1));
+        let (at, Row { shared, .. }) = rows.min_by_key(|(at, row)| (row.shared, Reverse(*at)))?;
+        let mut cursor = self.cursor_behind(at);
+        let end = cursor.next;
+        let payload = cursor.advance(self)?;
+        let mut upper = Leaf { data: Vec::new(), len: self.len - at };
+        upper.extend(Row::new(&cursor.key, 0, payload), &self.data[cursor.next..]);
+        *self = Leaf { data: self.data[..end].to_vec(), len: at };
+        cursor.key.truncate(shared + 1);
+        Some((cursor.key, upper))
     }
 
-    /// A leaf of keys and payloads that stand in `bytes` in ascending order, each ending as `ends` says.
-    pub(crate) fn from_sorted(bytes: &[u8], ends: &[(usize, usize)]) -> Leaf {
-        let mut leaf = Leaf::default();
-        let starts = || std::iter::once(0).chain(ends.iter().map(|&(_, end)| end));
-        let (Some(&(first_end, _)), Some(&(last_end, _)), Some(last_start)) =
-            (ends.first(), ends.last(), starts().nth(ends.len().saturating_sub(1)))
-        else {
-            return leaf;
-        };
-        leaf.prefix_len = shared_len(&bytes[..first_end], &bytes[last_start..last_end]);
-        leaf.data
-            .reserve_exact(bytes.len() + 3 * ends.len() + leaf.prefix_len - leaf.prefix_len * ends.len());
-        leaf.data.extend_from_slice(&bytes[..leaf.prefix_len]);
-        leaf.offsets.reserve_exact(ends.len());
-        for (start, &(key_end, end)) in starts().zip(ends) {
-            leaf.offsets.push(leaf.data.len() as u32);
-            encode(&mut leaf.data, &bytes[start + leaf.prefix_len..key_end], &bytes[key_end..end]);
-        }
-        leaf
+    /// Appends all rows of `next`, which sort behind this leaf's.
+    pub(super) fn join(&mut self, next: &Leaf) {
+        let Some((first, end)) = next.row_at(0) else { return };
+        let shared = shared_len(&self.cursor_behind(self.len).key, first.suffix);
+        self.extend(Row::new(first.suffix, shared, first.payload), &next.data[end..]);
+        self.len += next.len;
     }
 
-    /// The entries of the range as a leaf of their own, with the longest prefix.
-    fn slice(&self, range: std::ops::Range<usize>) -> Leaf {
-        let mut leaf = Leaf::default();
-        if range.is_empty() {
-            return leaf;
+    fn cursor_behind(&self, rows: usize) -> Cursor {
+        let mut cursor = Cursor::default();
+        for _ in 0..rows {
+            cursor.advance(self);
         }
-        let first = self.key(range.start);
-        leaf.prefix_len = shared_len(&first, &self.key(range.end - 1));
-        leaf.data.extend_from_slice(&first[..leaf.prefix_len]);
-        leaf.offsets.reserve_exact(range.len());
-        leaf.extend(self, range);
-        fit(&mut leaf.data);
-        leaf
+        cursor
     }
 
-    /// Keeps the entries before `at`, and returns the others with a key that separates the two: greater than all
-    /// that stay, at most the first that goes.
-    pub(crate) fn split(&mut self, at: usize) -> (Box<[u8]>, Leaf) {
-        let (last, first) = (self.key(at - 1), self.key(at));
-        let separator = first[..(shared_len(&last, &first) + 1).min(first.len())].into();
-        let right = self.slice(at..self.len());
-        *self = self.slice(0..at);
-        (separator, right)
+    /// Appends a row, and those behind it as they were stored.
+    fn extend(&mut self, first: Row<'_>, others: &[u8]) {
+        first.put(&mut self.data);
+        self.data.extend_from_slice(others);
+        fit(&mut self.data);
     }
-
-    /// Appends all entries of `next`, which sort behind this leaf's.
-    pub(crate) fn join(&mut self, next: &Leaf) {
-        if next.len() == 0 {
-            return;
-        }
-        if self.len() == 0 {
-            *self = next.clone();
-            return;
-        }
-        let shared = shared_len(&self.key(0), &next.key(next.len() - 1));
-        self.rebuild(shared);
-        self.extend(next, 0..next.len());
-        fit_if_sparse(&mut self.data);
-    }
-}
-
-fn encode(out: &mut impl BufMut, suffix: &[u8], payload: &[u8]) {
-    put_varint(out, suffix.len() as u64);
-    out.put_slice(suffix);
-    out.put_slice(payload);
 }
 
 /// The number of bytes that two keys share at their start.
 pub(crate) fn shared_len(one: &[u8], other: &[u8]) -> usize {
-    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+    let mut shared = 0;
+    for (one, other) in one.as_chunks().0.iter().zip(other.as_chunks().0) {
+        let differing = u64::from_le_bytes(*one) ^ u64::from_le_bytes(*other);
+        shared += (differing.trailing_zeros() / u8::BITS) as usize;
+        if differing != 0 {
+            return shared;
+        }
+    }
+    shared + one[shared..].iter().zip(&other[shared..]).take_while(|(one, other)| one == other).count()
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap, binary_heap::PeekMut};
 use crate::format::{DELETION_VALUE_LEN, record_len};
 use crate::fs::Fs;
 use crate::hint::{HintReader, Item, ItemKind, Items};
-use crate::index::{Builder, Entry, Index};
+use crate::index::{Builder, Entry, Index, Siblings};
 use crate::state::Segment;
 
 /// The sorted list of one segment.
@@ -49,6 +49,7 @@ pub(crate) fn merge(
     fs: &dyn Fs,
     runs: &mut [Run],
     segments: &mut BTreeMap<u32, Segment>,
+    siblings: &Siblings,
 ) -> Result<Index, u32> {
     let mut heap = BinaryHeap::new();
     for (number, run) in runs.iter_mut().enumerate() {
@@ -57,8 +58,14 @@ pub(crate) fn merge(
             heap.push(head);
         }
     }
-    let mut merged =
-        Merged { builder: Builder::new(), segments, key: Vec::new(), winner: None, oldest: 0, begun: false };
+    let mut merged = Merged {
+        builder: Builder::new(siblings.clone()),
+        segments,
+        key: Vec::new(),
+        winner: None,
+        oldest: 0,
+        begun: false,
+    };
     while let Some(mut head) = heap.peek_mut() {
         merged.add(&head);
         let number = head.run;

@@ -15,7 +15,7 @@ use crate::format::{
 };
 use crate::fs::{File, Fs};
 use crate::hint::{self, Gather, Items, Summary};
-use crate::index::Index;
+use crate::index::{Index, Siblings};
 use crate::log::Active;
 use crate::state::Segment;
 use crate::walk::{Tail, WalkError, Walker, judge_tail, read_header};
@@ -267,9 +267,10 @@ impl Reader<'_> {
         &self,
         mut runs: Vec<Run>,
         segments: &mut BTreeMap<u32, Segment>,
+        siblings: &Siblings,
     ) -> Result<Index, OpenError> {
         loop {
-            let bad = match merge::merge(self.fs, &mut runs, segments) {
+            let bad = match merge::merge(self.fs, &mut runs, segments, siblings) {
                 Ok(index) => return Ok(index),
                 Err(bad) => bad,
             };

@@ -62,13 +62,13 @@ impl<'a, I: Iterator<Item = Older<'a>>> Merge<'a, I> {
         ControlFlow::Continue(())
     }
 
-    fn visit(&mut self, key: &[u8], payload: &[u8]) -> ControlFlow<()> {
+    fn visit(&mut self, key: &[u8], newest: Option<Entry>) -> ControlFlow<()> {
         self.catch_up(Some(key))?;
         if self.is_full() {
             return ControlFlow::Break(());
         }
         let same = self.older.next_if(|(older, _)| older.as_ref() == key).and_then(|(_, entry)| entry);
-        let entry = same.map_or_else(|| Some(Entry::decode(payload)), Clone::clone);
+        let entry = same.map_or(newest, Clone::clone);
         self.look(Bytes::copy_from_slice(key), entry);
         ControlFlow::Continue(())
     }
@@ -95,11 +95,7 @@ impl State {
                 let older = self.undo.range(start_bound, end_bound, at).peekable();
                 let mut merge =
                     Merge { older, ahead: Ordering::Less, records_max, looks, found: Vec::new(), last: None };
-                let mut broken = ControlFlow::Continue(());
-                self.index.ascend(start_bound, end, |key, payload| {
-                    broken = merge.visit(key, payload);
-                    broken
-                });
+                let broken = self.index.scan(span, direction, |key, entry| merge.visit(key, entry));
                 let ended = broken.is_continue() && merge.catch_up(None).is_continue();
                 let rest = (!ended).then(|| KeySpan {
                     start: merge.last.map_or_else(|| span.start.clone(), |last| successor(&last)),
@@ -117,11 +113,7 @@ impl State {
                     found: Vec::new(),
                     last: None,
                 };
-                let mut broken = ControlFlow::Continue(());
-                self.index.descend(&span.start, end, |key, payload| {
-                    broken = merge.visit(key, payload);
-                    broken
-                });
+                let broken = self.index.scan(span, direction, |key, entry| merge.visit(key, entry));
                 let ended = broken.is_continue() && merge.catch_up(None).is_continue();
                 let rest = (!ended).then(|| KeySpan {
                     start: span.start.clone(),

@@ -6,12 +6,13 @@ use engine::{Direction, KeySpan};
 use super::*;
 use crate::fs::Fs;
 use crate::fs::sim::SimFs;
+use crate::index::Siblings;
 
 fn state(segments: u32) -> State {
     let fs = SimFs::default();
     let file = |id: u32| fs.create(&id.to_string()).unwrap();
     let segments: BTreeMap<_, _> = (1..=segments).map(|id| (id, Segment::new(file(id)))).collect();
-    State::new(Index::new(), segments, 0)
+    State::new(Index::new(Siblings::default()), segments, 0)
 }
 
 fn put(state: &mut State, seq: u64, key: &'static str, segment: u32) {

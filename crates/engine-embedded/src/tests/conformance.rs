@@ -7,7 +7,7 @@ use engine::Engine;
 use engine::conformance::Factory;
 use tempfile::TempDir;
 
-use crate::{Config, EmbeddedEngine};
+use crate::{Config, EmbeddedEngine, Siblings};
 
 /// Stores in folders of a temporary directory, with segments that are filled often.
 struct Directories(TempDir);
@@ -22,6 +22,7 @@ impl Factory for Directories {
         let mut config = Config::new(self.0.path().join(name));
         config.segment_bytes = 256 << 10;
         config.reserve_bytes = 64 << 10;
+        config.siblings = Siblings::new("a".into(), "b".into()).unwrap();
         Arc::new(EmbeddedEngine::open(config).unwrap())
     }
 

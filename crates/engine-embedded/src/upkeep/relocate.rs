@@ -423,7 +423,7 @@ mod tests {
     use super::*;
     use crate::Config;
     use crate::fs::sim::SimFs;
-    use crate::index::Index;
+    use crate::index::{Index, Siblings};
     use crate::shared::Shared;
     use crate::state::State;
 
@@ -432,7 +432,7 @@ mod tests {
 
     #[test]
     fn who_looks_for_room_does_not_wait_for_a_writer_that_waits_for_it() {
-        let state = State::new(Index::new(), BTreeMap::new(), 0);
+        let state = State::new(Index::new(Siblings::default()), BTreeMap::new(), 0);
         let shared = Arc::new(Shared::new(Config::new("data"), Arc::new(SimFs::default()), state, 0));
         let (done, is_done) = mpsc::channel();
         let is_over = Arc::new(AtomicBool::new(false));

@@ -67,7 +67,7 @@ impl Writer {
                 let Write::Insert(key, _) = write else { return None };
                 let exists = match self.overlay.get(key) {
                     Some(entry) => entry.is_some(),
-                    None => state.index.contains(key),
+                    None => state.index.get(key).is_some(),
                 };
                 exists.then(|| key.clone())
             })

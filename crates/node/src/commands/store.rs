@@ -18,6 +18,7 @@ use thiserror::Error;
 use super::splits::SplitArguments;
 use crate::config::{Problems, TIKV_GC_LIFETIME_MIN, duration_at_least, refuse_tikv_flags, tikv_addresses};
 use crate::data_dir;
+use crate::engines::embedded_config;
 
 /// As long as a server keeps old versions unless it is told otherwise.
 #[cfg(feature = "tikv")]
@@ -288,7 +289,7 @@ impl StoreArguments {
         let space = self.space()?;
         match self.engine() {
             StoreEngine::Embedded => {
-                let engine = ReadOnlyEngine::open(engine_embedded::Config::new(self.data_dir()))?;
+                let engine = ReadOnlyEngine::open(embedded_config(self.data_dir(), &space))?;
                 let (snapshot, Usage { total_bytes, live_bytes }) = (engine.snapshot()?, engine.usage());
                 Ok(StoreView {
                     snapshot,
@@ -367,7 +368,7 @@ impl StoreArguments {
                 let dir = self.data_dir();
                 data_dir::create(dir)
                     .map_err(|source| StoreFailure::DataDir { dir: dir.to_owned(), source })?;
-                Arc::new(EmbeddedEngine::open(engine_embedded::Config::new(dir))?)
+                Arc::new(EmbeddedEngine::open(embedded_config(dir, &space))?)
             }
             #[cfg(feature = "tikv")]
             StoreEngine::Tikv => Arc::new(self.connect(&space).await?),
