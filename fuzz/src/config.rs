@@ -134,7 +134,7 @@ fn written(config: &Config) -> Vec<OsString> {
         ("partition-owners", if config.spreads_partitions { "all" } else { "leader" }.to_owned()),
         ("partition-split-writes", config.split_above.writes_per_sec.to_string()),
         ("partition-split-keys", config.split_above.keys.to_string()),
-        ("history-bytes", config.history_bytes_max.to_string()),
+        ("history-bytes", config.history_bytes_max.map(|bytes| bytes.to_string()).unwrap_or_default()),
         ("cache-bytes", config.cache_bytes_max.to_string()),
         ("scrub-bytes-per-second", config.scrub_bytes_per_sec.to_string()),
         ("worker-threads", config.worker_threads.map_or(0, usize::from).to_string()),

@@ -219,8 +219,8 @@ pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> 
     let objects = fill(stage, OTHERS, PAST_OBJECTS, value_bytes).await?;
     let from = objects.newest() + 1;
     updating(stage, &objects, Pace::full(100, stage.scale.phase)).await?;
-    let [in_memory, restarted] = PAST_ROWS;
-    catch_up(stage, in_memory, from, objects.newest()).await?;
+    let [running, restarted] = PAST_ROWS;
+    catch_up(stage, running, from, objects.newest()).await?;
     if !stage.running.can_restart() {
         stage.note(restarted, "it cannot be restarted");
     } else if stage.wants(restarted) {

@@ -327,7 +327,7 @@ async fn open_store(
         supervisor: supervisor.clone(),
     };
     let settings = Settings {
-        history_bytes_max: config.history_bytes_max,
+        history_bytes_max: config.history_bytes(),
         cache_bytes_max: config.cache_bytes_max,
         leader_lease: leader_lease(config),
         batch: match config.engine {

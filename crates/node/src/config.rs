@@ -86,8 +86,8 @@ pub struct Config {
     pub max_txn_ops: usize,
     /// The most bytes that the store may take before writes are refused; 0 is no limit.
     pub quota_backend_bytes: u64,
-    /// The bytes of recent history to keep in memory.
-    pub history_bytes_max: usize,
+    /// The bytes of recent history to keep in memory; none: [as suits the engine](Config::history_bytes).
+    pub history_bytes_max: Option<usize>,
     /// The bytes of values to keep in memory.
     pub cache_bytes_max: u64,
     /// With so many bytes a second the store is gone through to look for damage; 0: not at all.
@@ -136,6 +136,11 @@ pub struct TikvConfig {
 }
 
 impl Config {
+    /// The bytes of recent history to keep in memory. More on TiKV, where the log is far, and other servers catch up from this one.
+    pub fn history_bytes(&self) -> usize {
+        self.history_bytes_max.unwrap_or(if self.engine == EngineKind::Tikv { 64 << 20 } else { 16 << 20 })
+    }
+
     /// The partitions of a store that is founded.
     pub fn initial_partitions(&self) -> PartitionMap {
         self.partitions.clone().unwrap_or_else(|| default_partitions(self.engine == EngineKind::Tikv))

@@ -1,8 +1,16 @@
+mod older;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use model::{Change, Event, EventBatch, Key, Revision};
+
+use crate::index::Index;
+use older::OlderVersions;
+
+/// The index keeps versions beyond history within as many bytes again, up to these: of some 70,000 changes, however large their values are.
+const OLDER_VERSIONS_BYTES_MAX: usize = 16 << 20;
 
 /// The newest batches of a partition, in memory: what watchers read, and how far back the index tells old states.
 #[derive(Debug)]
@@ -11,21 +19,28 @@ pub(crate) struct History {
     weight_bytes: usize,
     weight_bytes_max: usize,
     floor: Revision,
+    older: OlderVersions,
 }
 
 impl History {
     /// An empty history that begins after `floor` and keeps about `weight_bytes_max` bytes.
     pub(crate) fn new(floor: Revision, weight_bytes_max: usize) -> History {
-        History { batches: VecDeque::new(), weight_bytes: 0, weight_bytes_max, floor }
+        let older = OlderVersions::new(floor, weight_bytes_max.min(OLDER_VERSIONS_BYTES_MAX));
+        History { batches: VecDeque::new(), weight_bytes: 0, weight_bytes_max, floor, older }
     }
 
-    /// Every event above this revision is here, and the index tells every state from it on.
+    /// Every event above this revision is here.
     pub(crate) fn floor(&self) -> Revision {
         self.floor
     }
 
-    /// Adds the next batch. Returns the batches that had to go for it, oldest first.
-    pub(crate) fn push(&mut self, batch: Arc<EventBatch>) -> Vec<Arc<EventBatch>> {
+    /// The index tells every state from this revision on. It is not above [`History::floor`].
+    pub(crate) fn index_floor(&self) -> Revision {
+        self.older.floor()
+    }
+
+    /// Adds the next batch, and has `index` forget what is out of reach with it. Returns the batches that had to go, oldest first.
+    pub(crate) fn push(&mut self, batch: Arc<EventBatch>, index: &mut Index) -> Vec<Arc<EventBatch>> {
         assert!(
             self.batches.back().is_none_or(|last| last.revision == batch.after),
             "batches follow one another without a gap"
@@ -38,6 +53,7 @@ impl History {
             let Some(oldest) = self.batches.pop_front() else { break };
             self.weight_bytes -= weight(&oldest);
             self.floor = oldest.revision;
+            self.older.push(&oldest, index);
             forgotten.push(oldest);
         }
         forgotten
@@ -76,7 +92,7 @@ pub(crate) fn event_to_keep(change: Change, key_value: Bytes) -> Event {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use model::ChangeKind;
+    use model::{ChangeKind, KeyMeta, LeaseId};
 
     fn batch(revision: i64, size: usize) -> Arc<EventBatch> {
         let revision = Revision::new(revision);
@@ -91,7 +107,12 @@ mod tests {
         let mut history = History::new(Revision::new(1), 10_000);
         let mut forgotten = Vec::new();
         for revision in 2..50 {
-            forgotten.extend(history.push(batch(revision, 1_000)).iter().map(|batch| batch.revision.get()));
+            forgotten.extend(
+                history
+                    .push(batch(revision, 1_000), &mut Index::default())
+                    .iter()
+                    .map(|batch| batch.revision.get()),
+            );
         }
         let floor = history.floor().get();
         assert_eq!(forgotten, (2..=floor).collect::<Vec<_>>());
@@ -105,10 +126,31 @@ mod tests {
     }
 
     #[test]
+    fn the_index_tells_states_whose_events_are_gone_and_forgets_them_within_its_bound() {
+        let (mut history, mut index) = (History::new(Revision::new(1), 10_000), Index::default());
+        for version in 1..=200 {
+            let (after, revision) = (Revision::new(version), Revision::new(version + 1));
+            let (create_revision, lease) = (Revision::new(2), LeaseId::NONE);
+            let meta = KeyMeta { create_revision, mod_revision: revision, version, lease, value_len: 4_000 };
+            let previous = if version == 1 { Revision::NONE } else { after };
+            let change =
+                Change { revision, key: Key::new("k").unwrap(), kind: ChangeKind::Put(meta), previous };
+            index.apply(&change);
+            let events = vec![Arc::new(Event::new(change, vec![0; 4_000].into()))];
+            history.push(Arc::new(EventBatch { after, revision, events }), &mut index);
+        }
+        assert_eq!((history.floor().get(), history.index_floor().get()), (199, 199 - 10_000 / 161));
+        for revision in (1..=201).map(Revision::new) {
+            let told = index.at(b"k", revision).map(|meta| meta.mod_revision);
+            assert_eq!(told, (revision >= history.index_floor()).then_some(revision));
+        }
+    }
+
+    #[test]
     fn a_batch_larger_than_the_bound_is_kept_while_it_is_the_newest() {
         let mut history = History::new(Revision::new(1), 100);
-        assert!(history.push(batch(2, 1_000)).is_empty());
-        assert_eq!(history.push(batch(3, 1_000)).len(), 1);
+        assert!(history.push(batch(2, 1_000), &mut Index::default()).is_empty());
+        assert_eq!(history.push(batch(3, 1_000), &mut Index::default()).len(), 1);
         assert_eq!(history.floor(), Revision::new(2));
     }
 }

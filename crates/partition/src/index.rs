@@ -3,7 +3,7 @@
 //!
 //! Worked example. Revisions 2, 5 and 7 put, deleted and put key `a` again. The entry of `a` then has the version
 //! of 7 as its newest and the tombstone of 5 and the version of 2 as its older ones. A read at 6 finds the newest
-//! that is not above 6, the tombstone: no key. When history forgets the batch of 5, the version of 2 and the
+//! that is not above 6, the tombstone: no key. When the change of 5 is forgotten, the version of 2 and the
 //! tombstone go (nobody can ask for a revision below 5 any more); the version of 7 stays. Had 7 not happened, the
 //! entry would go with the tombstone.
 //!
@@ -204,11 +204,19 @@ impl Index {
     /// Drops what nobody can ask for once every revision before `change` is out of reach: the versions that it
     /// replaced, and its tombstone.
     pub(crate) fn forget(&mut self, change: &Change) {
-        if change.previous.is_none() && matches!(change.kind, ChangeKind::Put(_)) {
-            // It created the key: there is neither. A tombstone below it goes with the deletion's own change.
-            return;
+        if Index::keeps_for(change) {
+            self.forget_below(change.key.as_slice(), change.revision);
         }
-        self.edit(change.key.as_slice(), |block, key| block.forget(key, change.revision));
+    }
+
+    /// Whether there is anything to forget. Not where the change created its key: a tombstone below it goes with the deletion's own change.
+    pub(crate) fn keeps_for(change: &Change) -> bool {
+        !change.previous.is_none() || change.kind == ChangeKind::Delete
+    }
+
+    /// As [`Index::forget`], of the change of `key` at `revision`.
+    pub(crate) fn forget_below(&mut self, key: &[u8], revision: Revision) {
+        self.edit(key, |block, key| block.forget(key, revision));
     }
 
     fn edit(&mut self, key: &[u8], edit: impl FnOnce(&mut Block, Tagged<'_>)) {

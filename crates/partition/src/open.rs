@@ -41,7 +41,8 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 pub struct Settings {
     /// The prefix of all of the store's records.
     pub space: KeySpace,
-    /// How many bytes of recent history are kept in memory. Watchers and reads of older revisions go to the engine.
+    /// How many bytes of recent history are kept in memory. Watchers of older revisions go to the engine; reads of them do
+    /// when the versions that were replaced since would take as much again in the index, or 16 MiB.
     pub history_bytes_max: usize,
     /// How many bytes of values are kept in memory.
     pub cache_bytes_max: u64,
@@ -57,7 +58,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Settings for an ordinary machine that has its engine for itself: 64 MiB of history, 64 MiB of values.
+    /// Settings without a leader's lease, with 64 MiB of history and 64 MiB of values.
     pub fn new(space: KeySpace) -> Settings {
         Settings {
             space,

@@ -1,4 +1,4 @@
-//! Reads at one exact revision: from the index while history reaches back that far, else from the object records.
+//! Reads at one exact revision: from the index while that reaches back so far, else from the object records.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -265,7 +265,7 @@ impl View {
     /// The keys at the beginning of `range`, and its rest; `None` when the index has forgotten the revision.
     fn count_in_index(&self, range: &KeyRange) -> Option<(usize, Option<KeyRange>)> {
         let state = self.shared.state.read();
-        let is_known = self.revision >= state.history.floor();
+        let is_known = self.revision >= state.history.index_floor();
         is_known.then(|| state.index.count_some(range, self.revision, KEYS_PER_COUNT_MAX))
     }
 
@@ -317,7 +317,7 @@ impl View {
 
     fn page_of_index(&self, range: &KeyRange, limits: ChunkLimits) -> Option<Page> {
         let state = self.shared.state.read();
-        if self.revision < state.history.floor() {
+        if self.revision < state.history.index_floor() {
             return None;
         }
         let space = &self.shared.space;

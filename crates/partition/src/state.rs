@@ -407,19 +407,16 @@ impl Shared {
 
     /// Makes a durable batch visible: to readers, to history, to followers, in this order.
     pub(crate) fn publish(&self, batch: Arc<EventBatch>, moves: &[Move]) {
-        let followers = {
+        // What leaves history is freed last: readers wait for the lock, and watchers to be told.
+        let (followers, _forgotten) = {
             let followers = self.followers.lock();
             let mut state = self.state.write();
             state.attach(moves);
             let State { index, history, .. } = &mut *state;
-            for forgotten in history.push(batch.clone()) {
-                for event in &forgotten.events {
-                    index.forget(&event.change);
-                }
-            }
+            let forgotten = history.push(batch.clone(), index);
             self.published.send_replace(batch.revision);
             // Who follows from here on was told a revision that includes the batch.
-            followers.clone()
+            (followers.clone(), forgotten)
         };
         self.count(&batch.events);
         for follower in followers.iter() {

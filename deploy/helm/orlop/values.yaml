@@ -62,7 +62,7 @@ clusterDomain: cluster.local
 # may be the next leader. It serves under its own name meanwhile, but not behind the service. A single server does not wait.
 readinessDelaySeconds: 35
 
-# Memory: all keys are in it, the values' cache and the history (64 MiB each, flags --cache-bytes and --history-bytes), and
+# Memory: all keys are in it, the values' cache and the history (64 and 80 MiB, flags --cache-bytes and --history-bytes), and
 # what requests take: up to --max-inflight-bytes-per-client (512 MiB) for each client's address, with no bound on their sum. There is
 # no limit on the CPU: one that is reached delays the leader's heartbeats, and with them every write.
 resources:

@@ -241,7 +241,7 @@ fn unset() -> Config {
         max_request_bytes: 0,
         max_txn_ops: 0,
         quota_backend_bytes: 0,
-        history_bytes_max: 0,
+        history_bytes_max: None,
         cache_bytes_max: 0,
         scrub_bytes_per_sec: 0,
         worker_threads: None,

@@ -640,15 +640,19 @@ pub(crate) static SETTINGS: &[Setting] = &[
     Setting {
         name: "history-bytes",
         value: "BYTES",
-        default: "67108864",
+        default: "",
         family: Family::Own,
         summary: "Memory for recent changes",
         detail: "Watches that are within it read no disk; older ones read the engine, which is slower and no less \
-                 complete.",
+                 complete. Without it: 64 MiB with `--engine tikv`, where that is across the network, else 16 MiB. As much \
+                 again, up to 16 MiB, tells lists which keys older revisions had.",
         set: |config, value| {
-            let bytes = values::number(value, 0..=MEMORY_BYTES_MAX)?;
-            config.history_bytes_max =
-                usize::try_from(bytes).map_err(|_| "too large for this machine".to_owned())?;
+            let bytes =
+                (!value.is_empty()).then(|| values::number(value, 0..=MEMORY_BYTES_MAX)).transpose()?;
+            config.history_bytes_max = bytes
+                .map(usize::try_from)
+                .transpose()
+                .map_err(|_| "too large for this machine".to_owned())?;
             Ok(())
         },
     },

@@ -243,6 +243,16 @@ fn a_name_is_chosen_later_unless_one_is_given_and_blanks_are_none() {
 }
 
 #[test]
+fn a_server_on_tikv_keeps_more_history_unless_it_is_told_how_much() {
+    let mib = |flags: &str| args(flags).config().history_bytes() >> 20;
+    assert_eq!(["", "--history-bytes=0"].map(mib), [16, 0]);
+    if cfg!(feature = "tikv") {
+        let on_tikv = |more: &str| mib(&format!("--engine=tikv --pd-endpoints=pd:1 {more}"));
+        assert_eq!(["", "--history-bytes=1048576"].map(on_tikv), [64, 1]);
+    }
+}
+
+#[test]
 fn a_store_on_tikv_has_the_partitions_of_kubernetes_unless_others_are_chosen() {
     let count = |flags: &str| args(flags).config().initial_partitions().count();
     assert_eq!((count(""), count("--initial-partition-splits=kubernetes")), (1, 9));

@@ -2,7 +2,7 @@ use std::collections::VecDeque;
 
 use model::{Change, ChangeKind, KeyMeta, LeaseId, Revision};
 
-/// The newest version of a key and, where history still needs them, the ones that it replaced.
+/// The newest version of a key and, until they are forgotten, the ones that it replaced.
 ///
 /// A deletion is a version too, with version number 0.
 #[derive(Debug)]
@@ -73,6 +73,10 @@ impl Versions {
             return None;
         }
         let replaced = std::mem::replace(&mut self.newest, version_of(change));
+        if self.older.is_empty() {
+            // Most keys never have a second one, and a queue begins with room for four.
+            self.older.reserve_exact(1);
+        }
         self.older.push_back(replaced);
         Some(Replaced::from(replaced))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use engine::Engine;
 use engine::fault::FaultRates;
 use layout::map::PartitionMap;
-use model::{KeyRange, Revision};
+use model::{KeyRange, ReadRevision, Revision};
 use partition::{ReadFailure, Settings, Through};
 
 use crate::common::{Machine, forgetful, key};
@@ -41,6 +41,27 @@ async fn what_many_events_replaced_takes_as_few_reads_as_what_one_did() {
         counting_reads(&machine, all_replaced).await.1
     };
     assert_eq!(reads(16).await, reads(1).await);
+}
+
+#[tokio::test]
+async fn the_keys_of_a_state_are_known_without_the_engine_for_longer_than_its_events() {
+    let machine = Machine::start(Settings { history_bytes_max: 10_000, ..forgetful() }).await;
+    let value = "v".repeat(5000);
+    machine.put("a", &value).await;
+    machine.put("b", &value).await;
+    let (keys, all, then) = (&machine.store.keys, KeyRange::all(), Revision::new(machine.revision()));
+    machine.delete("b").await;
+    for (creates, asks_engine) in [(false, false), (true, true)] {
+        for number in 0..50 {
+            let key = if creates { format!("new-{number}") } else { "a".to_owned() };
+            machine.put(&key, &value).await;
+        }
+        assert!(counting_reads(&machine, keys.events(then, &all)).await.1 > 0);
+        let view = keys.view(ReadRevision::At(then)).await.unwrap();
+        let (facts, reads) = counting_reads(&machine, view.facts(&all, 100)).await;
+        let revisions: Vec<_> = facts.unwrap().keys.iter().map(|(_, meta)| meta.mod_revision).collect();
+        assert_eq!((revisions, reads > 0), (vec![then.previous(), then], asks_engine));
+    }
 }
 
 /// Who looks for a slot halves the whole log, and asks the engine each time.
