@@ -5,6 +5,7 @@
 //! put its own in their place. It must never depend on another crate of the project.
 
 mod clock;
+mod give_way;
 mod long_work;
 mod others_first;
 mod outbox;
@@ -16,6 +17,7 @@ mod tasks;
 mod trace;
 
 pub use clock::{Clock, ManualClock, SystemClock, before, time_of_day};
+pub use give_way::give_way;
 pub use long_work::without_holding_up;
 pub use others_first::OthersFirst;
 pub use outbox::{Connected, Outbox, outbox};

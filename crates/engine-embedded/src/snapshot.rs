@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::in_own_task;
+use base::{give_way, in_own_task};
 use bytes::Bytes;
 use engine::{ReadError, Scan, ScanPage, Snapshot};
 use tokio::sync::Semaphore;
@@ -96,6 +96,7 @@ async fn read<T: Send + 'static>(
             break;
         }
         tokio::task::yield_now().await;
+        give_way();
     }
     let fs = shared.fs.clone();
     let rest = move || {

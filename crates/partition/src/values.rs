@@ -3,7 +3,7 @@ mod replaced;
 
 use std::sync::Arc;
 
-use base::{PlantedBug, is_planted};
+use base::{PlantedBug, give_way, is_planted};
 use bytes::Bytes;
 use engine::{Engine, ReadError, Snapshot};
 use futures_util::future::try_join_all;
@@ -24,6 +24,8 @@ const FETCHES_AT_ONCE_MAX: usize = 4;
 /// More values than this at a time are a list's. They are kept only where they take the place of no others: a list that is
 /// larger than the cache would empty it, and find nothing there the next time.
 const KEPT_AT_ONCE_MAX: usize = 16;
+/// After so many values, which take a tenth of a millisecond, other threads may have the core.
+const GIVE_WAY_EVERY: usize = 128;
 
 /// A version of a key that a read found: its facts, and its encoded `KeyValue` where that is at hand already.
 #[derive(Clone, Debug)]
@@ -99,7 +101,7 @@ impl Values {
     pub(crate) async fn load(&self, found: Vec<Found>, at: Revision) -> Result<Vec<Bytes>, ReadFailure> {
         let mut loaded = Vec::with_capacity(found.len());
         let mut missing = Vec::new();
-        for (place, version) in found.iter().enumerate() {
+        for (place, version) in giving_way(&found).enumerate() {
             loaded.push(self.at_hand(version).unwrap_or_else(|| {
                 missing.push((place, version));
                 Bytes::new()
@@ -142,7 +144,7 @@ impl Values {
     ) -> Result<(), ReadFailure> {
         let keeping =
             self.cache.as_ref().filter(|cache| missing.len() <= KEPT_AT_ONCE_MAX || cache.has_room());
-        for (&(place, found), record) in missing.iter().zip(records) {
+        for (&(place, found), record) in giving_way(missing).zip(records) {
             let Some(record) = record else {
                 let snapshot = self.engine.snapshot().await?;
                 return Err(self.explain_absence(snapshot.as_ref(), &found.object_key, at).await);
@@ -194,6 +196,15 @@ impl Values {
             None => Ok(None),
         }
     }
+}
+
+fn giving_way<T>(all: &[T]) -> impl Iterator<Item = &T> {
+    all.iter().zip(1_usize..).map(|(one, number)| {
+        if number.is_multiple_of(GIVE_WAY_EVERY) {
+            give_way();
+        }
+        one
+    })
 }
 
 /// What each request to the engine asks for.

@@ -2,7 +2,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use base::Clock;
+use base::{Clock, give_way};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
@@ -77,6 +77,9 @@ impl<B> Pieces<B> {
     }
 
     fn next_piece(&mut self) -> Bytes {
+        if self.rest.len() > PIECE_BYTES_MAX {
+            give_way();
+        }
         let piece = self.rest.split_to(self.rest.len().min(PIECE_BYTES_MAX));
         match &self.offered {
             Some(offered) => Piece::offer(piece, offered),
