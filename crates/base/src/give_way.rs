@@ -29,7 +29,7 @@ fn within_share(even_at: &Cell<Duration>, clock: &impl Clock, give: impl FnOnce(
     if even_at.get() < begun + GIVEN_OVER {
         give();
         let given = clock.now().saturating_sub(begun);
-        // A process that was stopped just then owes nothing for that.
+        // A process that was stopped just then gives way again soon, however long that was.
         even_at.set(even_at.get().max(begun) + given.min(GIVEN_OVER) * GIVEN_ONE_IN);
     }
 }
