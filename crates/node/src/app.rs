@@ -30,6 +30,8 @@ const ANSWERED_AFTER_LEASE: Duration = Duration::from_secs(5);
 const TIKV_CHANGES_MAX: usize = 5000;
 /// Every task that reads waits while a transaction is evaluated, and with them the heartbeats: this has to be far less than a lease.
 const TIKV_KEYS_NAMED_MAX: usize = 1_000_000;
+/// Any one value fits. A batch of a hundred would not be committed in the time of a try, and its revision holds all others up meanwhile.
+const TIKV_KEPT_BYTES_MAX: usize = 8 << 20;
 
 /// What a server that comes back keeps of the ones before it in the same process.
 #[derive(Clone, Default)]
@@ -334,6 +336,7 @@ async fn open_store(
             EngineKind::Tikv => BatchLimits {
                 changes_max: TIKV_CHANGES_MAX,
                 keys_named_max: TIKV_KEYS_NAMED_MAX,
+                kept_bytes_max: TIKV_KEPT_BYTES_MAX,
                 bytes_max: engine.limits().batch_bytes_max,
                 spans_partitions: false,
             },

@@ -6,8 +6,9 @@ use std::ops::ControlFlow;
 use layout::KeySpace;
 use model::{Key, KeyMeta, KeyRange, LeaseId, Revision, Txn};
 
-use crate::evaluate::{Leases, Present, evaluate, take_back};
+use crate::evaluate::{Budget, Leases, Present, evaluate, take_back};
 use crate::index::Index;
+use crate::open::BatchLimits;
 use crate::state::AtHand;
 
 /// The keys of a store, none of them on a lease.
@@ -73,10 +74,9 @@ impl Keys {
             values: &values,
             revision: *revision,
             compacted: None,
-            changes_max: usize::MAX,
-            keys_named_max: usize::MAX,
+            limits: BatchLimits::default(),
         };
-        let Ok(evaluated) = evaluate(txn, present) else { return 0 };
+        let Ok(evaluated) = evaluate(txn, present, &mut Budget::default()) else { return 0 };
         take_back(&evaluated.pending, index);
         evaluated.pending.len()
     }

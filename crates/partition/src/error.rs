@@ -71,6 +71,9 @@ pub enum TxnFailure {
     /// Evaluating it would hold everybody else up for too long, or take too much memory. Nothing was changed.
     #[error("{0}")]
     TooDear(String),
+    /// Its answer has so many bytes at least, which is above [`crate::ANSWER_BYTES_MAX`]. What it changes has happened.
+    #[error("it was carried out, and its answer of {0} bytes or more is too large")]
+    AnswerTooLarge(usize),
     /// There is no space for new data. Nothing was changed.
     #[error("no space: {0}")]
     NoSpace(String),

@@ -2,7 +2,7 @@
 //!
 //! The rules are etcd's (`etcdserver/txn`): all compares, nested ones too, look at the state before the
 //! transaction; then what the chosen branches ask for is checked; only then are the operations carried out, each
-//! seeing what those before it changed. Nothing is changed when a check fails.
+//! seeing what those before it changed. Nothing is changed when a check fails, or the [`Budget`] is spent.
 
 mod budget;
 
@@ -21,9 +21,10 @@ use model::{
 use crate::attachments::Attachments;
 use crate::error::{ReadFailure, TxnFailure};
 use crate::index::{Index, Replaced};
+use crate::open::BatchLimits;
 use crate::outcome::{BranchOutcome, Listing, OpOutcome, Unread};
 use crate::values::Found;
-use budget::Budget;
+pub(crate) use budget::Budget;
 
 /// Which leases a key may be put on.
 pub(crate) trait Leases: Send + Sync {
@@ -47,10 +48,7 @@ pub(crate) struct Present<'a> {
     /// The revision of the newest state.
     pub(crate) revision: Revision,
     pub(crate) compacted: Option<Revision>,
-    /// How many keys the engine takes at once.
-    pub(crate) changes_max: usize,
-    /// Nor are ranges looked at that have more keys than this together.
-    pub(crate) keys_named_max: usize,
+    pub(crate) limits: BatchLimits,
 }
 
 /// A key's change by a transaction that is not durable yet.
@@ -76,8 +74,6 @@ const COMPACTOR_VALUE_BYTES_MAX: u32 = 20;
 pub(crate) struct Evaluation {
     pub(crate) pending: Vec<Pending>,
     pub(crate) branch: BranchOutcome<Unread, Found>,
-    /// How many keys of ranges it has looked at.
-    pub(crate) looked_at: usize,
 }
 
 /// Why a transaction was not evaluated. Nothing is changed.
@@ -100,26 +96,33 @@ impl From<TxnFailure> for NotEvaluated {
 type Path = std::vec::IntoIter<bool>;
 
 /// Carries `txn` out on `present`. Its changes are in the index afterwards, to be kept or taken back.
-pub(crate) fn evaluate(txn: &Txn, present: Present<'_>) -> Result<Evaluation, NotEvaluated> {
+///
+/// `budget` is a new one for each transaction, and the same where one is evaluated again.
+pub(crate) fn evaluate(
+    txn: &Txn,
+    present: Present<'_>,
+    budget: &mut Budget,
+) -> Result<Evaluation, NotEvaluated> {
     let mut needs = Vec::new();
     let mut path = Vec::new();
-    let mut budget = Budget::new(present.index, present.keys_named_max);
-    choose(txn, &present, &mut path, (&mut needs, &mut budget))?;
+    budget.begin(present.index, present.limits)?;
+    choose(txn, &present, &mut path, (&mut needs, budget))?;
     if !needs.is_empty() {
         return Err(NotEvaluated::Needs(needs));
     }
-    check(txn, &present, &mut path.clone().into_iter(), (&mut needs, &mut budget))?;
+    check(txn, &present, &mut path.clone().into_iter(), (&mut needs, budget))?;
     if !needs.is_empty() {
         return Err(NotEvaluated::Needs(needs));
     }
     let revision = present.revision.next();
     let mut run = Run { present, revision, pending: Vec::new() };
-    let branch = run.branch(txn, &mut path.into_iter());
-    Ok(Evaluation { pending: run.pending, branch, looked_at: budget.keys() })
+    let branch = run.branch(txn, &mut path.into_iter(), budget);
+    let branch = branch.inspect_err(|_| take_back(&run.pending, run.present.index))?;
+    Ok(Evaluation { pending: run.pending, branch })
 }
 
 /// Deletes up to `count` of the keys in `range` that hang on `lease`, at one revision, and says how many are left then at least:
-/// 0 only if none is.
+/// 0 only if none is. It takes no further key once they have the bytes of a batch.
 ///
 /// `attached` is how keys hang on leases in the published state, `pending` what changed since.
 pub(crate) fn delete_attached(
@@ -140,7 +143,14 @@ pub(crate) fn delete_attached(
     // Once each, however often it was moved since.
     let since: BTreeSet<&Key> = since.map(|pending| &pending.change.key).collect();
     let candidates = attached.within(lease, range).chain(since);
-    let keys: Vec<Key> = candidates.filter(|key| still_hangs(key)).take(count).cloned().collect();
+    let mut bytes = 0;
+    let fits = |key: &&Key| {
+        let fits = bytes <= present.limits.bytes_max;
+        bytes += key.as_slice().len();
+        fits
+    };
+    let keys: Vec<Key> =
+        candidates.filter(|key| still_hangs(key)).take(count).take_while(fits).cloned().collect();
     // Not all of them: each step would walk over all that later ones delete, while nobody else can read or write.
     let counted = attached.within(lease, range).take(count.saturating_add(pending.len() + 1)).count();
     let hanging = pending.iter().fold(counted, |hanging, pending| {
@@ -176,11 +186,11 @@ fn choose(
     path: &mut Vec<bool>,
     (needs, budget): (&mut Vec<Found>, &mut Budget),
 ) -> Result<(), TxnFailure> {
+    let (needed, mut chosen) = (needs.len(), true);
     for compare in &txn.compares {
         budget.spend(present.index, &compare.range, usize::MAX)?;
+        chosen = chosen && holds(compare, present, (needs, budget));
     }
-    let needed = needs.len();
-    let chosen = txn.compares.iter().all(|compare| holds(compare, present, needs));
     if needs.len() > needed {
         // The choice is open, and a branch that will not run must neither have values read nor fail the transaction.
         return Ok(());
@@ -195,10 +205,10 @@ fn choose(
 }
 
 /// Whether the compare holds. When values are missing for that, they are added to `needs` and the answer is void.
-fn holds(compare: &Compare, present: &Present<'_>, needs: &mut Vec<Found>) -> bool {
+fn holds(compare: &Compare, present: &Present<'_>, (needs, budget): (&mut Vec<Found>, &mut Budget)) -> bool {
     let mut keys = 0usize;
     let mut all = true;
-    present.index.visit(&compare.range, Revision::MAX, |key, meta| {
+    budget.walk(present.index, &compare.range, |key, meta| {
         keys += 1;
         all = match &compare.target {
             CompareTarget::Value(expected) => match present.value(key, meta) {
@@ -241,25 +251,20 @@ fn check(
     let chosen = path.next().unwrap_or(false);
     for op in branch_of(txn, chosen) {
         match op {
-            Op::Range(op) => {
-                present.check_revision(op.revision)?;
-                budget.spend(present.index, &op.range, crate::range::versions_needed(op))?;
-            }
-            Op::Put(put) => check_put(put, present, needs)?,
-            Op::Delete(delete) => {
-                // Not only when all of them are deleted, and have to be taken back.
-                let count = budget.spend(present.index, &delete.range, usize::MAX)?;
-                if count > present.changes_max {
-                    return Err(TxnFailure::TooLarge(count, present.changes_max));
-                }
-            }
+            Op::Range(op) => present.check_revision(op.revision)?,
+            Op::Put(put) => check_put(put, present, (needs, budget))?,
+            Op::Delete(_) => {}
             Op::Txn(nested) => check(nested, present, path, (needs, budget))?,
         }
     }
     Ok(())
 }
 
-fn check_put(put: &PutOp, present: &Present<'_>, needs: &mut Vec<Found>) -> Result<(), TxnFailure> {
+fn check_put(
+    put: &PutOp,
+    present: &Present<'_>,
+    (needs, budget): (&mut Vec<Found>, &mut Budget),
+) -> Result<(), TxnFailure> {
     if let PutLease::Set(lease) = put.lease
         && !lease.is_none()
         && !present.leases.is_attachable(lease)
@@ -274,8 +279,9 @@ fn check_put(put: &PutOp, present: &Present<'_>, needs: &mut Vec<Found>) -> Resu
     let Some(meta) = present.index.newest(key) else {
         return Err(TxnFailure::KeyNotFound);
     };
-    if keeps_value && let Err(found) = present.value(key, meta) {
-        needs.push(found);
+    if keeps_value {
+        budget.keep(&meta)?;
+        needs.extend(present.value(key, meta).err());
     }
     Ok(())
 }
@@ -316,19 +322,24 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn branch(&mut self, txn: &Txn, path: &mut Path) -> BranchOutcome<Unread, Found> {
+    fn branch(
+        &mut self,
+        txn: &Txn,
+        path: &mut Path,
+        budget: &mut Budget,
+    ) -> Result<BranchOutcome<Unread, Found>, TxnFailure> {
         let succeeded = path.next().unwrap_or(false);
-        let ops = branch_of(txn, succeeded).iter().map(|op| self.op(op, path)).collect();
-        BranchOutcome { succeeded, ops }
-    }
-
-    fn op(&mut self, op: &Op, path: &mut Path) -> OpOutcome<Unread, Found> {
-        match op {
-            Op::Range(range) => self.range(range),
-            Op::Put(put) => self.put(put),
-            Op::Delete(delete) => self.delete(delete),
-            Op::Txn(nested) => OpOutcome::Txn(self.branch(nested, path)),
+        let branch = branch_of(txn, succeeded);
+        let mut ops = Vec::with_capacity(branch.len());
+        for op in branch {
+            ops.push(match op {
+                Op::Range(range) => self.range(range, budget)?,
+                Op::Put(put) => self.put(put),
+                Op::Delete(delete) => self.delete(delete, budget)?,
+                Op::Txn(nested) => OpOutcome::Txn(self.branch(nested, path, budget)?),
+            });
         }
+        Ok(BranchOutcome { succeeded, ops })
     }
 
     /// The revision of the state that the next operation sees.
@@ -336,20 +347,21 @@ impl Run<'_> {
         if self.pending.is_empty() { self.present.revision } else { self.revision }
     }
 
-    fn range(&self, op: &RangeOp) -> OpOutcome<Unread, Found> {
+    fn range(&self, op: &RangeOp, budget: &mut Budget) -> Result<OpOutcome<Unread, Found>, TxnFailure> {
+        budget.spend(self.present.index, &op.range, crate::range::versions_needed(op))?;
         let listing = match op.revision {
-            ReadRevision::Latest => self.list(op),
-            ReadRevision::At(revision) if revision == self.revision_so_far() => self.list(op),
+            ReadRevision::Latest => self.list(op, budget),
+            ReadRevision::At(revision) if revision == self.revision_so_far() => self.list(op, budget),
             ReadRevision::At(_) => Listing::Older,
         };
-        OpOutcome::Range { revision: self.revision_so_far(), outcome: Unread { op: op.clone(), listing } }
+        Ok(OpOutcome::Range { revision: self.revision_so_far(), outcome: Unread { op: op.clone(), listing } })
     }
 
-    fn list(&self, op: &RangeOp) -> Listing {
+    fn list(&self, op: &RangeOp, budget: &mut Budget) -> Listing {
         let mut found = Vec::new();
         let versions_max = crate::range::versions_needed(op);
         if versions_max > 0 {
-            self.present.index.visit(&op.range, Revision::MAX, |key, meta| {
+            budget.walk(self.present.index, &op.range, |key, meta| {
                 found.push(self.found_for(op, key, meta));
                 if found.len() < versions_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
@@ -400,8 +412,17 @@ impl Run<'_> {
         OpOutcome::Put { revision: self.revision, previous }
     }
 
-    fn delete(&mut self, delete: &DeleteOp) -> OpOutcome<Unread, Found> {
-        let doomed = self.versions_in(&delete.range);
+    fn delete(
+        &mut self,
+        delete: &DeleteOp,
+        budget: &mut Budget,
+    ) -> Result<OpOutcome<Unread, Found>, TxnFailure> {
+        // Not only when all of them are deleted, and have to be taken back.
+        let count = budget.spend(self.present.index, &delete.range, usize::MAX)?;
+        if count > self.present.limits.changes_max {
+            return Err(TxnFailure::TooLarge(count, self.present.limits.changes_max));
+        }
+        let doomed = self.versions_in(&delete.range, budget);
         let mut previous = Vec::new();
         let deleted = doomed.len();
         for (key, meta) in doomed {
@@ -410,12 +431,12 @@ impl Run<'_> {
             }
             self.delete_key(key);
         }
-        OpOutcome::Delete { revision: self.revision_so_far(), deleted, previous }
+        Ok(OpOutcome::Delete { revision: self.revision_so_far(), deleted, previous })
     }
 
-    fn versions_in(&self, range: &KeyRange) -> Vec<(Key, KeyMeta)> {
+    fn versions_in(&self, range: &KeyRange, budget: &mut Budget) -> Vec<(Key, KeyMeta)> {
         let mut versions = Vec::new();
-        self.present.index.visit(range, Revision::MAX, |key, meta| {
+        budget.walk(self.present.index, range, |key, meta| {
             if let Ok(key) = Key::new(Bytes::copy_from_slice(key)) {
                 versions.push((key, meta));
             }

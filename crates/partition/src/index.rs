@@ -132,25 +132,33 @@ impl Index {
     }
 
     /// Shows the keys of `range` that exist as of `revision` to `visit`, in order, until it breaks.
+    ///
+    /// Returns how many steps more it may have taken for keys that are deleted in the newest state.
     pub(crate) fn visit(
         &self,
         range: &KeyRange,
         revision: Revision,
         mut visit: impl FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
-    ) {
+    ) -> usize {
         if range.is_single() {
             let found = self.entry(range.start()).and_then(|entry| entry.at(revision));
             let _ = found.map(|meta| visit(range.start(), meta));
-            return;
+            return 0;
         }
-        let ((first, last), mut room) = (self.ends_of(range), Vec::new());
+        let ((first, last), mut room, mut passed) = (self.ends_of(range), Vec::new(), 0);
         for block in self.blocks.iter().take(last + 1).skip(first) {
+            if block.live() == 0 && block.knows_count(revision) {
+                passed += 1;
+                continue;
+            }
+            passed += block.len() - block.live();
             for (at, meta) in block.versions_in(range, revision) {
                 if visit(block.key(at, &mut room), meta).is_break() {
-                    return;
+                    return passed;
                 }
             }
         }
+        passed
     }
 
     /// Applies a change, whose revision must be above all others of its key. Returns what it replaced.

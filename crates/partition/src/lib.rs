@@ -84,4 +84,4 @@ pub use splitting::SplitFailure;
 pub use state::{Follower, INDEX_CHECK, PartitionLoad};
 pub use stored::StoredState;
 pub use system::{System, SystemFollower};
-pub use user_keys::{CarriedOut, UserKeys, Waiting};
+pub use user_keys::{ANSWER_BYTES_MAX, CarriedOut, UserKeys, Waiting};

@@ -80,6 +80,9 @@ pub struct BatchLimits {
     pub changes_max: usize,
     /// How many keys the ranges of a transaction may name together, however large the store is. One that names more is refused.
     pub keys_named_max: usize,
+    /// How many bytes of values the puts of a transaction may keep (`ignore_value`): these are written again, and no bound on requests
+    /// sees them. One that keeps more is refused.
+    pub kept_bytes_max: usize,
     /// Transactions of about so many bytes share one. A larger one has its own.
     pub bytes_max: usize,
     /// Transactions of different partitions share one as well, and are carried out one after the other. For an engine that has one
@@ -93,6 +96,7 @@ impl Default for BatchLimits {
         BatchLimits {
             changes_max: usize::MAX,
             keys_named_max: usize::MAX,
+            kept_bytes_max: usize::MAX,
             bytes_max: BATCH_BYTES_MAX,
             spans_partitions: false,
         }

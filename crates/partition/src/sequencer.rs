@@ -12,10 +12,10 @@ mod evaluating;
 mod reach;
 mod settling;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::{Failure, OthersFirst};
-use bytes::Bytes;
 use futures_util::FutureExt;
 use layout::system::Alarm;
 use model::{LeaseId, Revision};
@@ -77,16 +77,20 @@ impl Round {
         self.pending.iter().any(Pending::adds_data)
     }
 
-    /// The value of a version that the round itself has put.
-    fn key_value_of(&self, version: &Found) -> Option<Bytes> {
-        let revision = version.meta.mod_revision;
-        let from = self.pending.partition_point(|pending| pending.change.revision < revision);
-        let rest = self.pending.get(from..).unwrap_or_default();
-        let of_revision = rest.iter().take_while(|pending| pending.change.revision == revision);
-        of_revision
-            .into_iter()
-            .find(|pending| pending.object_key == version.object_key)
-            .map(Pending::key_value)
+    /// Gives their values to those of `versions` that the round itself has put. They are in the order of their objects' keys.
+    fn fill_in(&self, versions: &mut [Found]) {
+        let revisions: BTreeSet<_> = versions.iter().map(|version| version.meta.mod_revision).collect();
+        for revision in revisions {
+            let from = self.pending.partition_point(|pending| pending.change.revision < revision);
+            for pending in
+                self.pending.iter().skip(from).take_while(|pending| pending.change.revision == revision)
+            {
+                let place = versions.binary_search_by(|version| version.object_key.cmp(&pending.object_key));
+                if let Some(version) = place.ok().and_then(|place| versions.get_mut(place)) {
+                    version.key_value = Some(pending.key_value());
+                }
+            }
+        }
     }
 }
 

@@ -29,7 +29,7 @@ use crate::sequencer::{Command, Reply};
 use crate::splitting::{SplitFailure, Splitting};
 use crate::state::{Follower, PartitionLoad, Shared};
 use crate::traced::Traced;
-pub use answer::CarriedOut;
+pub use answer::{ANSWER_BYTES_MAX, CarriedOut};
 
 /// The transactions that wait for the sequencer together hold at most this many bytes; who comes later waits to
 /// wait, so that a flood of large writes cannot fill the memory.

@@ -4,7 +4,7 @@
 //! details that etcd's texts have no room for.
 
 use layout::system::Alarm;
-use partition::{ReadFailure, SystemFailure, TxnFailure};
+use partition::{ANSWER_BYTES_MAX, ReadFailure, SystemFailure, TxnFailure};
 use tonic::Status;
 use tracing::{error, warn};
 
@@ -38,6 +38,7 @@ pub(crate) fn txn(failure: TxnFailure) -> Status {
             warn!(reason, "a transaction asks for too much at once: it has to be split");
             EtcdError::RequestTooLarge.into()
         }
+        TxnFailure::AnswerTooLarge(bytes) => unsendable(bytes, ANSWER_BYTES_MAX),
         TxnFailure::NoSpace(reason) => no_space(&reason),
         TxnFailure::Alarm(Alarm::NoSpace) => EtcdError::NoSpace.into(),
         TxnFailure::Alarm(Alarm::Corrupt) => EtcdError::Corrupt.into(),
@@ -58,6 +59,13 @@ pub(crate) fn system(failure: SystemFailure) -> Status {
         SystemFailure::Unavailable(reason) => unavailable(&reason),
         SystemFailure::Undetermined(reason) => undetermined(&reason),
     }
+}
+
+/// An answer is too large, in the words of Go's gRPC.
+pub(crate) fn unsendable(bytes: usize, bytes_max: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "grpc: trying to send message larger than max ({bytes} vs. {bytes_max})"
+    ))
 }
 
 /// The engine did not answer, or certainly did not take the change: a client may try again. Not "timed out", which

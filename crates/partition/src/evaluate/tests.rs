@@ -227,15 +227,14 @@ impl Subject {
             values: &self.at_hand,
             revision: self.newest,
             compacted: (self.newest >= COMPACTED).then_some(COMPACTED),
-            changes_max: usize::MAX,
-            keys_named_max: usize::MAX,
+            limits: BatchLimits::default(),
         }
     }
 
     fn txn(&mut self, txn: &Txn) -> Result<BranchOutcome<Unread, Found>, TxnFailure> {
         for _ in 0..10 {
-            match evaluate(txn, self.present()) {
-                Ok(Evaluation { pending, branch, .. }) => {
+            match evaluate(txn, self.present(), &mut Budget::default()) {
+                Ok(Evaluation { pending, branch }) => {
                     self.keep(pending);
                     return Ok(branch);
                 }

@@ -6,7 +6,9 @@ use model::Txn;
 use super::command::{changes_for, is_forbidden};
 use super::{Command, Detached, Done, Evaluated, Round, Sequencer};
 use crate::error::{ReadFailure, TxnFailure};
-use crate::evaluate::{Evaluation, NotEvaluated, Pending, Present, delete_attached, evaluate, take_back};
+use crate::evaluate::{
+    Budget, Evaluation, NotEvaluated, Pending, Present, delete_attached, evaluate, take_back,
+};
 use crate::index::Index;
 use crate::outcome::{BranchOutcome, Unread};
 use crate::state::State;
@@ -71,7 +73,9 @@ impl Sequencer {
         match command {
             Command::Txn(txn, mut reply) => {
                 reply.begin(Step::Evaluate);
-                let branch = self.evaluate_txn(&txn, round).await;
+                let mut budget = Budget::default();
+                let branch = self.evaluate_txn(&txn, round, &mut budget).await;
+                round.grown_bytes += budget.keys() * LOOKED_AT_KEY_BYTES;
                 // It may have taken as long as any one may: others have their turn before the next.
                 if matches!(branch, Err(TxnFailure::TooDear(_) | TxnFailure::TooLarge(..))) {
                     round.grown_bytes += self.shared.batch.bytes_max;
@@ -92,6 +96,7 @@ impl Sequencer {
                 let (changes, left) = delete_attached(of_lease, present, attachments, &round.pending);
                 let answer = Detached { deleted: changes.len(), left };
                 drop(state);
+                round.grown_bytes += changes.iter().map(|pending| pending.object_key.len()).sum::<usize>();
                 self.keep(changes, round);
                 round.done.push(Done::Detached { lease, count, reply, answer });
             }
@@ -102,6 +107,7 @@ impl Sequencer {
         &mut self,
         txn: &Txn,
         round: &mut Round,
+        budget: &mut Budget,
     ) -> Result<BranchOutcome<Unread, Found>, TxnFailure> {
         if let Some(alarm) = round.alarms.iter().find(|alarm| is_forbidden(txn, **alarm)) {
             return Err(TxnFailure::Alarm(*alarm));
@@ -110,12 +116,11 @@ impl Sequencer {
         for _ in 0..ROUNDS_MAX {
             let evaluated = {
                 let mut state = self.shared.state.write();
-                let evaluated = evaluate(txn, self.present(&mut state.index, round));
+                let evaluated = evaluate(txn, self.present(&mut state.index, round), budget);
                 within(self.shared.batch.changes_max, evaluated, &mut state.index)
             };
             match evaluated {
-                Ok(Evaluation { pending, branch, looked_at }) => {
-                    round.grown_bytes += looked_at * LOOKED_AT_KEY_BYTES;
+                Ok(Evaluation { pending, branch }) => {
                     self.keep(pending, round);
                     return Ok(branch);
                 }
@@ -139,11 +144,12 @@ impl Sequencer {
         Err(TxnFailure::Unavailable("the transaction needs too many values one after another".to_owned()))
     }
 
-    /// Puts the values of these versions at hand.
-    async fn fetch(&self, needed: Vec<Found>, round: &mut Round) -> Result<(), TxnFailure> {
+    /// Puts the values of these versions at hand. They are in the order of their objects' keys.
+    async fn fetch(&self, mut needed: Vec<Found>, round: &mut Round) -> Result<(), TxnFailure> {
+        round.fill_in(&mut needed);
         let mut found = Vec::with_capacity(needed.len());
         for version in needed {
-            match round.key_value_of(&version).or_else(|| self.shared.values.at_hand(&version)) {
+            match self.shared.values.at_hand(&version) {
                 Some(key_value) => drop(round.at_hand.insert(version.object_key, key_value)),
                 None => found.push(version),
             }
@@ -171,8 +177,7 @@ impl Sequencer {
             values: &round.at_hand,
             revision: self.newest,
             compacted: self.shared.compacted(),
-            changes_max: self.shared.batch.changes_max,
-            keys_named_max: self.shared.batch.keys_named_max,
+            limits: self.shared.batch,
         }
     }
 

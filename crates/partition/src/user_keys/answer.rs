@@ -1,8 +1,7 @@
 //! What a transaction answers with is read after it, beside the sequencer.
 
-use std::future::Future;
-use std::pin::Pin as BoxedPin;
-
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use model::{ReadRevision, Revision};
 
 use super::UserKeys;
@@ -14,6 +13,9 @@ use crate::reader::View;
 use crate::sequencer::Evaluated;
 use crate::values::Found;
 
+/// The largest answer that is sent in one message: HTTP/2 here takes no more at once (2 GiB less 1, of which 5 bytes
+/// are gRPC's), and a client in Go no more either.
+pub const ANSWER_BYTES_MAX: usize = i32::MAX as usize - 5;
 /// What a range at an older revision is taken for until it is read: a value of the largest size, by default.
 const OLDER_BYTES: usize = 2 << 20;
 
@@ -36,17 +38,17 @@ impl CarriedOut<'_> {
         let Evaluated { revision, changed, branch } = self.evaluated;
         let loaded = match branch.ops.iter().map(with_nothing_to_load).collect() {
             Some(ops) => Ok(BranchOutcome { succeeded: branch.succeeded, ops }),
-            None => self.keys.load_branch(branch, self.pin.is_some()).await,
+            None => Loading { keys: self.keys, is_pinned: self.pin.is_some(), bytes: 0 }.branch(branch).await,
         };
         match loaded {
             Ok(branch) => Ok(TxnOutcome { revision, branch }),
             // It has happened: a failure that says "nothing was changed" would be a lie.
-            Err(failure) if changed => {
+            Err(TxnFailure::Read(failure)) if changed => {
                 let why =
                     format!("written at revision {revision}, but what it returns cannot be read: {failure}");
                 Err(TxnFailure::Undetermined(why))
             }
-            Err(failure) => Err(failure.into()),
+            Err(failure) => Err(failure),
         }
     }
 }
@@ -64,58 +66,75 @@ fn value_bytes(branch: &BranchOutcome<Unread, Found>) -> usize {
     branch.ops.iter().map(of_op).sum()
 }
 
-impl UserKeys {
-    /// Loads what the outcome of a branch refers to, of a transaction that `is_pinned` since it began, or not.
-    fn load_branch(
-        &self,
+/// The answer of a transaction while it is read.
+struct Loading<'a> {
+    keys: &'a UserKeys,
+    /// Whether the transaction is pinned since it began.
+    is_pinned: bool,
+    /// Of what was read so far.
+    bytes: usize,
+}
+
+impl Loading<'_> {
+    /// Loads what the outcome of a branch refers to. A small request can ask for one value a hundred thousand times.
+    fn branch(
+        &mut self,
         branch: BranchOutcome<Unread, Found>,
-        is_pinned: bool,
-    ) -> BoxedPin<Box<dyn Future<Output = Result<BranchOutcome, ReadFailure>> + Send + '_>> {
+    ) -> BoxFuture<'_, Result<BranchOutcome, TxnFailure>> {
         Box::pin(async move {
             let mut ops = Vec::with_capacity(branch.ops.len());
             for op in branch.ops {
-                ops.push(self.load_op(op, is_pinned).await?);
+                ops.push(self.op(op).await?);
+                tokio::task::coop::consume_budget().await;
             }
             Ok(BranchOutcome { succeeded: branch.succeeded, ops })
         })
     }
 
-    async fn load_op(&self, op: OpOutcome<Unread, Found>, is_pinned: bool) -> Result<OpOutcome, ReadFailure> {
-        let values = &self.shared.values;
+    async fn op(&mut self, op: OpOutcome<Unread, Found>) -> Result<OpOutcome, TxnFailure> {
+        let values = &self.keys.shared.values;
         Ok(match op {
             OpOutcome::Range { revision, outcome } => {
-                OpOutcome::Range { revision, outcome: self.load_range(revision, outcome, is_pinned).await? }
+                let outcome = self.range(revision, outcome).await?;
+                self.count(&outcome.versions)?;
+                OpOutcome::Range { revision, outcome }
             }
             OpOutcome::Put { revision, previous } => {
                 let previous = values.load(previous.into_iter().collect(), revision).await?.pop();
+                self.count(previous.as_slice())?;
                 OpOutcome::Put { revision, previous }
             }
             OpOutcome::Delete { revision, deleted, previous } => {
-                OpOutcome::Delete { revision, deleted, previous: values.load(previous, revision).await? }
+                let previous = values.load(previous, revision).await?;
+                self.count(&previous)?;
+                OpOutcome::Delete { revision, deleted, previous }
             }
-            OpOutcome::Txn(nested) => OpOutcome::Txn(self.load_branch(nested, is_pinned).await?),
+            OpOutcome::Txn(nested) => OpOutcome::Txn(self.branch(nested).await?),
         })
     }
 
+    fn count(&mut self, read: &[Bytes]) -> Result<(), TxnFailure> {
+        self.bytes += read.iter().map(Bytes::len).sum::<usize>();
+        if self.bytes > ANSWER_BYTES_MAX { Err(TxnFailure::AnswerTooLarge(self.bytes)) } else { Ok(()) }
+    }
+
     /// `newest` is the revision of the newest state that the range saw.
-    async fn load_range(
+    async fn range(
         &self,
         newest: Revision,
         Unread { op, listing }: Unread,
-        is_pinned: bool,
     ) -> Result<RangeOutcome, ReadFailure> {
+        let shared = &self.keys.shared;
         match (listing, op.revision) {
-            (Listing::Found { found, count }, _) => {
-                finish(&op, found, count, (&self.shared.values, newest)).await
-            }
+            (Listing::Found { found, count }, _) => finish(&op, found, count, (&shared.values, newest)).await,
             // The transaction's own pin holds this state, even if it was compacted meanwhile.
             (Listing::Older, ReadRevision::At(revision)) => {
-                let mut pin = self.shared.pins.pin(revision);
+                let mut pin = shared.pins.pin(revision);
                 // Without one it may have been reclaimed before this process began to lead.
-                pin.counts &= is_pinned;
-                View::pinned(self.shared.clone(), newest, pin).range(&op).await
+                pin.counts &= self.is_pinned;
+                View::pinned(shared.clone(), newest, pin).range(&op).await
             }
-            (Listing::Older, ReadRevision::Latest) => self.open(op.revision).await?.range(&op).await,
+            (Listing::Older, ReadRevision::Latest) => self.keys.open(op.revision).await?.range(&op).await,
         }
     }
 }

@@ -3,11 +3,12 @@
 use futures_util::future::join_all;
 use layout::log::Body;
 use model::{
-    Compare, CompareOperator, CompareTarget, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, RangeOp, Txn,
+    Compare, CompareOperator, CompareTarget, DeleteOp, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue,
+    RangeOp, Txn,
 };
 use partition::{BatchLimits, Settings, TxnFailure};
 
-use crate::common::{Machine, USER, key, put, put_op, retentive};
+use crate::common::{Machine, USER, delete_op, key, put, put_op, retentive};
 
 async fn with_keys(count: usize, value: &str) -> Machine {
     let machine = Machine::start(retentive()).await;
@@ -18,6 +19,22 @@ async fn with_keys(count: usize, value: &str) -> Machine {
 
 fn values_are_empty(range: KeyRange) -> Compare {
     Compare { range, operator: CompareOperator::Equal, target: CompareTarget::Value("".into()) }
+}
+
+fn all_keys(times: usize) -> Vec<Op> {
+    vec![Op::Range(RangeOp { keys_only: true, ..RangeOp::of(KeyRange::all()) }); times]
+}
+
+fn keeps(name: &str) -> Op {
+    Op::Put(PutOp { key: key(name), value: PutValue::Keep, lease: PutLease::Keep, return_previous: false })
+}
+
+async fn is_too_dear(machine: &Machine, success: Vec<Op>) -> bool {
+    match machine.txn(Txn { success, ..Txn::default() }).await {
+        Ok(_) => false,
+        Err(TxnFailure::TooDear(_)) => true,
+        Err(other) => panic!("{other}"),
+    }
 }
 
 #[tokio::test]
@@ -72,8 +89,7 @@ async fn a_batch_ends_when_values_that_are_kept_have_filled_it() {
     let batch = BatchLimits { bytes_max: 100_000, ..BatchLimits::default() };
     let machine = Machine::start(Settings { batch, ..retentive() }).await;
     machine.put("k", &"v".repeat(25_000)).await;
-    let keeps = PutOp { key: key("k"), value: PutValue::Keep, lease: PutLease::Keep, return_previous: false };
-    let done = join_all((0..30).map(|_| machine.txn(Txn::only(Op::Put(keeps.clone()))))).await;
+    let done = join_all((0..30).map(|_| machine.txn(Txn::only(keeps("k"))))).await;
     let revisions: Vec<_> = done.into_iter().map(|done| done.unwrap().revision.get()).collect();
     assert_eq!(revisions, Vec::from_iter(3..33));
     let changes = machine.slots(USER).await.into_iter().map(|(_, record)| match record.body {
@@ -81,4 +97,83 @@ async fn a_batch_ends_when_values_that_are_kept_have_filled_it() {
         _ => 0,
     });
     assert_eq!(changes.max(), Some(4));
+}
+
+/// One whose transactions may name a thousand keys.
+async fn frugal() -> Machine {
+    let batch = BatchLimits { keys_named_max: 1000, ..BatchLimits::default() };
+    Machine::start(Settings { batch, ..retentive() }).await
+}
+
+fn puts(count: usize) -> Vec<Op> {
+    (0..count).map(|number| put_op(&number.to_string(), "", LeaseId::NONE)).collect()
+}
+
+#[tokio::test]
+async fn keys_that_a_transaction_puts_itself_count_for_its_ranges_and_are_taken_back() {
+    let machine = frugal().await;
+    assert!(is_too_dear(&machine, [puts(100), all_keys(11)].concat()).await);
+    assert_eq!((machine.revision(), machine.store.keys.key_count()), (1, 0));
+    assert!(!is_too_dear(&machine, [puts(100), all_keys(10)].concat()).await);
+    assert!(machine.engine_view().index().await.iter().all(|(_, meta)| meta.version == 1));
+}
+
+#[tokio::test]
+async fn a_long_key_counts_as_several_and_can_be_deleted_by_a_range_however_long_it_is() {
+    let machine = frugal().await;
+    machine.put(&"k".repeat(1 << 20), "").await;
+    assert!(is_too_dear(&machine, all_keys(2)).await);
+    let compares = Txn { compares: vec![values_are_empty(KeyRange::all()); 2], ..Txn::default() };
+    assert!(is_too_dear(&machine, vec![Op::Txn(compares)]).await);
+    let delete = Op::Delete(DeleteOp { range: KeyRange::all(), return_previous: false });
+    assert!(!is_too_dear(&machine, vec![delete]).await);
+}
+
+#[tokio::test]
+async fn deleted_keys_count_where_they_lie_between_others() {
+    let machine = frugal().await;
+    let deletions = |is_deleted: fn(&usize) -> bool| {
+        (0..2000).filter(is_deleted).map(|number| delete_op(&number.to_string())).collect()
+    };
+    assert!(!is_too_dear(&machine, puts(2000)).await);
+    assert!(!is_too_dear(&machine, deletions(|number| number % 100 != 99)).await);
+    assert!(is_too_dear(&machine, all_keys(40)).await, "though these name 800 keys");
+    assert!(!is_too_dear(&machine, deletions(|_| true)).await);
+    assert!(!is_too_dear(&machine, all_keys(40)).await);
+}
+
+#[tokio::test]
+async fn ranges_count_again_when_values_are_read_for_one_level_of_a_transaction_after_the_other() {
+    let machine = frugal().await;
+    assert!(!is_too_dear(&machine, puts(1000)).await);
+    let nested = |levels: usize| {
+        let around =
+            |success, compare| vec![Op::Txn(Txn { compares: vec![compare], success, ..Txn::default() })];
+        let single = (1..=levels).map(|level| values_are_empty(KeyRange::single(&key(&level.to_string()))));
+        let all = Compare { target: CompareTarget::Lease(0), ..values_are_empty(KeyRange::all()) };
+        single.chain([all]).fold(vec![keeps("0")], around)
+    };
+    assert!(!is_too_dear(&machine, nested(1)).await);
+    assert!(is_too_dear(&machine, nested(30)).await);
+}
+
+#[tokio::test]
+async fn values_that_are_kept_make_no_batch_of_any_size() {
+    let batch = BatchLimits { kept_bytes_max: 2000, ..BatchLimits::default() };
+    let machine = Machine::start(Settings { batch, ..retentive() }).await;
+    for name in ["a", "b", "c"] {
+        machine.put(name, &"v".repeat(1000)).await;
+    }
+    assert!(!is_too_dear(&machine, ["a", "b"].map(keeps).into()).await);
+    assert!(is_too_dear(&machine, ["a", "b", "c"].map(keeps).into()).await);
+}
+
+/// These values are all the one in the cache. Those of an older version would each be read.
+#[tokio::test]
+async fn no_more_is_read_of_an_answer_that_is_too_large_to_be_sent() {
+    let machine = with_keys(1, &"v".repeat(1 << 20)).await;
+    let reads = vec![Op::Range(RangeOp::of(KeyRange::single(&key("0")))); 64];
+    let success = vec![Op::Txn(Txn { success: reads, ..Txn::default() }); 64];
+    let answered = machine.txn(Txn { success, ..Txn::default() }).await.map(drop);
+    assert!(matches!(answered, Err(TxnFailure::AnswerTooLarge(read)) if read >> 20 == 2048), "{answered:?}");
 }

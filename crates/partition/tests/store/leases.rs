@@ -132,6 +132,22 @@ async fn leases_that_end_at_once_share_no_batch_that_their_keys_could_make_too_l
 }
 
 #[tokio::test]
+async fn long_keys_of_leases_go_in_as_many_batches_as_they_fill() {
+    let batch = BatchLimits { bytes_max: 32 << 10, ..BatchLimits::default() };
+    let machine = Machine::start(Settings { batch, ..retentive() }).await;
+    for (lease, length) in [(ONE, 20 << 10), (TWO, 40 << 10)] {
+        machine.store.system.grant(lease, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+        for letter in ["a", "b", "c"] {
+            attach(&machine, &letter.repeat(length), lease).await.unwrap();
+        }
+    }
+    let before = machine.slots(USER).await.len();
+    let steps = join_all([ONE, TWO].map(|lease| machine.store.keys.delete_attached(lease, 128))).await;
+    assert_eq!(steps, [Ok(Detached { deleted: 2, left: 1 }), Ok(Detached { deleted: 1, left: 2 })]);
+    assert_eq!(machine.slots(USER).await.len() - before, 2);
+}
+
+#[tokio::test]
 async fn a_put_on_its_way_when_its_leases_revocation_begins_is_deleted_with_the_others() {
     let machine = with_leases().await;
     attach(&machine, "a", ONE).await.unwrap();

@@ -1,14 +1,12 @@
 //! Answers that may be as large as what is asked for.
 
 use model::{Op, Txn};
+use partition::ANSWER_BYTES_MAX;
 use prost::Message;
 use tonic::{Response, Status};
 
 use crate::clients::AnswerRoom;
-
-/// The largest answer that is sent in one message: HTTP/2 here takes no more at once (2 GiB less 1, of which 5 bytes
-/// are gRPC's), and a client in Go no more either.
-const ANSWER_BYTES_MAX: usize = i32::MAX as usize - 5;
+use crate::failure;
 
 /// So many values may be in an answer that others wait behind: Kubernetes' transactions have one or two.
 pub(crate) const FEW_VALUES: usize = 8;
@@ -46,8 +44,7 @@ pub(super) fn in_room<M>(mut response: Response<M>, room: Option<AnswerRoom>) ->
 fn within<M: Message>(bytes_max: usize, answer: M) -> Result<Response<M>, Status> {
     let length = answer.encoded_len();
     if length > bytes_max {
-        let text = format!("grpc: trying to send message larger than max ({length} vs. {bytes_max})");
-        return Err(Status::resource_exhausted(text));
+        return Err(failure::unsendable(length, bytes_max));
     }
     Ok(Response::new(answer))
 }

@@ -200,7 +200,7 @@ impl Client {
             TxnFailure::NoSpace(_) => {
                 self.world.check(weather.no_space > 0, || "there is space".to_owned());
             }
-            TxnFailure::TooLarge(..) | TxnFailure::TooDear(_) => {
+            TxnFailure::TooLarge(..) | TxnFailure::TooDear(_) | TxnFailure::AnswerTooLarge(_) => {
                 self.world.violated("the engine takes all that a transaction changes")
             }
             TxnFailure::KeyNotFound => self.world.violated("no put keeps anything"),
