@@ -175,12 +175,12 @@ impl PartitionMap {
     pub fn logs_of(&self, range: &KeyRange, from: Revision) -> BTreeSet<usize> {
         let mut places = BTreeSet::new();
         for mut place in self.overlapping(range) {
-            places.insert(place);
-            while let Some((parent, newest)) = self.parent(place)
+            // The parents of one that is known are known too.
+            while places.insert(place)
+                && let Some((parent, newest)) = self.parent(place)
                 && from <= newest
             {
                 place = parent;
-                places.insert(place);
             }
         }
         places

@@ -215,7 +215,7 @@ impl Shared {
         }
         let key_values = self.key_values(&changes, from).await?;
         let events = changes.into_iter().zip(key_values);
-        let events = events.map(|(change, key_value)| Arc::new(Event::new(change, key_value)));
+        let events = events.map(|(change, key_value)| Arc::new(event_to_keep(change, key_value)));
         Ok(EventsPage { events: events.collect(), through })
     }
 

@@ -205,9 +205,11 @@ impl Reclaimer {
     /// Whether everything that older logs tell of the partition's keys is dealt with: once it is, that stays so.
     async fn ancestors_are_done(&mut self) -> Result<bool, ReadFailure> {
         while let Some(&(ancestor, through)) = self.lineage.ancestors.last() {
-            if !self.is_done(ancestor, through).await? {
+            let is_known = self.shared.reclaimed_splits.lock().contains(&(ancestor, through));
+            if !is_known && !self.is_done(ancestor, through).await? {
                 return Ok(false);
             }
+            self.shared.reclaimed_splits.lock().insert((ancestor, through));
             self.lineage.ancestors.pop();
         }
         Ok(true)

@@ -1,6 +1,6 @@
 mod rests;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -65,6 +65,8 @@ pub(crate) struct Shared {
     pub(crate) log_ends: LogEnds,
     /// A permit for each partition that is being reclaimed.
     pub(crate) reclaiming: Arc<Semaphore>,
+    /// Logs that were found to be dealt with through the revision of a split, which all partitions ask that come from it: one for each split at most.
+    pub(crate) reclaimed_splits: Mutex<BTreeSet<(PartitionId, Revision)>>,
     /// The damage that reclaiming has met last, unless it has got on since.
     pub(crate) reclaim_damage: watch::Sender<Option<ReadFailure>>,
     /// Locked for the evaluation of one transaction, for the publication of one batch, or for one page of a read.
@@ -195,6 +197,7 @@ impl Shared {
             step_ends: StepEnds::default(),
             log_ends: LogEnds::default(),
             reclaiming: Arc::new(Semaphore::new(RECLAIMING_AT_ONCE_MAX)),
+            reclaimed_splits: Mutex::default(),
             reclaim_damage: watch::Sender::new(None),
             state: RwLock::new(state),
             published: watch::Sender::new(published),

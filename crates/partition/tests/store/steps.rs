@@ -159,3 +159,27 @@ async fn a_step_that_was_compacted_tells_nobody_where_to_go_on() {
     follower.store.replica().catch_up(Through::Published(leader.store.keys.published())).await.unwrap();
     assert_eq!(follower.store.keys.key_count(), 21);
 }
+
+/// It is kept with what it replaced, and counts for its own bytes.
+#[tokio::test]
+async fn an_event_from_the_log_does_not_hold_on_to_its_slot() {
+    let machine = Machine::start(forgetful()).await;
+    machine.put("k", "1").await;
+    let machine = machine.restart().await;
+    let events = machine.store.keys.events(Revision::FIRST, &KeyRange::all()).await.unwrap().events;
+    assert!(events[0].key_value.as_ptr_range().contains(&events[0].change.key.as_slice().as_ptr()));
+}
+
+#[tokio::test]
+async fn twice_as_many_partitions_that_were_split_off_one_another_are_compacted_with_twice_the_reads() {
+    let reads = async |count: usize| {
+        let machine = Machine::start(forgetful()).await;
+        for number in 0..count {
+            machine.store.keys.split(key(&format!("{number:03}"))).await.unwrap();
+        }
+        let revision = machine.put("k", "1").await;
+        counting_reads(&machine, machine.compact(revision.get())).await.1
+    };
+    let (few, many) = (reads(64).await, reads(128).await);
+    assert!(many < few * 5 / 2, "{few} and {many}");
+}
