@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -48,6 +49,7 @@ struct Shared {
     holds: Mutex<VecDeque<Arc<Gate>>>,
     late: Mutex<VecDeque<Late>>,
     delay: Option<Delay>,
+    is_clock_silent: AtomicBool,
 }
 
 /// A batch whose outcome was reported as unknown and that is yet to be applied.
@@ -74,6 +76,7 @@ impl FaultEngine {
             holds: Mutex::new(VecDeque::new()),
             late: Mutex::new(VecDeque::new()),
             delay,
+            is_clock_silent: AtomicBool::new(false),
         };
         FaultEngine { inner, shared: Arc::new(shared) }
     }
@@ -94,9 +97,15 @@ impl FaultEngine {
         self.shared.plan.lock().inject(rates, seed);
     }
 
+    /// Whoever asks for the time from now on gets no answer, as where PD is out of reach.
+    pub fn silence_clock(&self) {
+        self.shared.is_clock_silent.store(true, Ordering::Relaxed);
+    }
+
     /// Ends all faults: drops the script and the rates. Batches that are still to be applied late stay so.
     pub fn heal(&self) {
         self.shared.plan.lock().heal();
+        self.shared.is_clock_silent.store(false, Ordering::Relaxed);
     }
 
     /// How many faults of each kind calls have met so far.
@@ -237,6 +246,9 @@ impl Engine for FaultEngine {
     }
 
     async fn time(&self) -> Result<Duration, ReadError> {
+        if self.shared.is_clock_silent.load(Ordering::Relaxed) {
+            return std::future::pending().await;
+        }
         self.inner.time().await
     }
 

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::complaints::Complaints;
 use crate::error::SystemFailure;
 use crate::evaluate::Leases;
-use crate::leadership::{Leadership, NotConfirmed, Outages};
+use crate::leadership::{LeaderLease, Leadership, NotConfirmed, Outages};
 use crate::role::Role;
 use crate::state::Compacted;
 use crate::user_keys::UserKeys;
@@ -175,6 +175,11 @@ impl System {
             return Err(NotConfirmed::NoLeader("this server does not lead".to_owned()));
         }
         self.leadership.confirm().await
+    }
+
+    /// For how long this process leads after each of its records; `None` where it has the engine for itself.
+    pub fn leader_lease(&self) -> Option<LeaderLease> {
+        self.leadership.lease()
     }
 
     /// The times in which this process has led without being able to write, also those to come.

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Clock, Failure, Shutdown};
+use base::{Clock, Failure, Shutdown, before};
 use layout::log::SystemChange;
 use layout::system::LeaseRecord;
 use lease::{LeaseState, LeaseTable, Renewal, TimeLeft};
@@ -127,7 +127,7 @@ impl Leases {
             (ttls, revoking.map(|lease| book.ends.entry(*lease).or_default().subscribe()))
         };
         // After the renewal: whoever takes over later gives the leases their full time.
-        self.confirm().await?;
+        self.confirm_within_lease().await?;
         let Some(mut ended) = ended else {
             self.shared.metrics.leases.renewed.inc_by(ttls.iter().flatten().count() as u64);
             return Ok(ttls);
@@ -170,6 +170,13 @@ impl Leases {
     pub(crate) async fn list(&self) -> Result<Vec<LeaseId>, Status> {
         self.confirm().await?;
         Ok(self.shared.book.lock().table.list())
+    }
+
+    /// Gives up when another one may lead, and let the leases run out: a client goes to another server only after an error.
+    async fn confirm_within_lease(&self) -> Result<(), Status> {
+        let Some(lease) = self.system.leader_lease() else { return self.confirm().await };
+        let clock = self.shared.clock.as_ref();
+        before(clock, clock.now() + lease.length, self.confirm()).await.ok_or(EtcdError::Timeout)?
     }
 
     /// Makes sure that what is known here of leases is not another process's past.

@@ -2,27 +2,36 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::{ManualClock, SeededRandom, Supervisor, TaskKind};
 use engine::MemoryEngine;
+use engine::fault::FaultEngine;
+use futures_util::FutureExt;
 use layout::KeySpace;
 use partition::{LeaderLease, Settings, World};
 use prometheus_client::registry::Registry;
 
 use super::*;
 
-/// A leader among several, whose engine has the time of `clock` and counts in `asked` how often it tells it.
-async fn leader(clock: &Arc<ManualClock>, asked: Arc<AtomicUsize>) -> (Store, Leases, Supervisor) {
-    let supervisor = Supervisor::new(Shutdown::new());
-    let of_engine = clock.clone();
+const LEADER_LEASE: Duration = Duration::from_secs(2);
+
+/// It has the time of `clock`, and counts in `asked` how often it tells it.
+fn engine(clock: &Arc<ManualClock>, asked: Arc<AtomicUsize>) -> Arc<FaultEngine> {
+    let clock = clock.clone();
     let time = move || {
         asked.fetch_add(1, Ordering::Relaxed);
-        of_engine.now()
+        clock.now()
     };
+    Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new().with_time(time))))
+}
+
+/// A leader among several.
+async fn leader(clock: &Arc<ManualClock>, engine: Arc<FaultEngine>) -> (Store, Leases, Supervisor) {
+    let supervisor = Supervisor::new(Shutdown::new());
     let world = World {
-        engine: Arc::new(MemoryEngine::new().with_time(time)),
+        engine,
         clock: clock.clone(),
         random: Arc::new(SeededRandom::new(1)),
         supervisor: supervisor.clone(),
     };
-    let leader_lease = Some(LeaderLease { length: Duration::from_secs(2) });
+    let leader_lease = Some(LeaderLease { length: LEADER_LEASE });
     let store = Store::open(world, Settings { leader_lease, ..Settings::new(KeySpace::default()) });
     let store = store.await.unwrap();
     let metrics = Metrics::new(&mut Registry::default());
@@ -34,7 +43,7 @@ async fn leader(clock: &Arc<ManualClock>, asked: Arc<AtomicUsize>) -> (Store, Le
 #[tokio::test]
 async fn leases_are_renewed_with_one_proof_of_the_lead_and_none_waits_for_one_that_ends() {
     let (clock, asked) = (Arc::new(ManualClock::default()), Arc::new(AtomicUsize::new(0)));
-    let (store, leases, _tasks) = leader(&clock, asked.clone()).await;
+    let (store, leases, _tasks) = leader(&clock, engine(&clock, asked.clone())).await;
     let ([long, short, unknown], ttl) = ([1, 2, 3].map(LeaseId), LeaseTtl::clamped(10, 1));
     store.system.grant(long, ttl.unwrap()).await.unwrap();
     store.system.grant(short, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
@@ -51,7 +60,7 @@ async fn leases_are_renewed_with_one_proof_of_the_lead_and_none_waits_for_one_th
 #[tokio::test]
 async fn a_lease_has_after_an_outage_what_it_had_when_the_leaders_own_ran_out() {
     let (clock, secs) = (Arc::new(ManualClock::default()), Duration::from_secs);
-    let (store, leases, _tasks) = leader(&clock, Arc::default()).await;
+    let (store, leases, _tasks) = leader(&clock, engine(&clock, Arc::default())).await;
     let lease = LeaseId(1);
     store.system.grant(lease, LeaseTtl::clamped(10, 1).unwrap()).await.unwrap();
     let left_after = async |time: Duration| {
@@ -66,4 +75,19 @@ async fn a_lease_has_after_an_outage_what_it_had_when_the_leaders_own_ran_out() 
         left_after(secs(1)).await;
     }
     assert_eq!(leases.renew(&[lease], secs(60)).await.unwrap(), [None], "and it ends when that is over");
+}
+
+#[tokio::test]
+async fn a_renewal_waits_for_the_engines_clock_only_until_another_one_may_lead() {
+    let clock = Arc::new(ManualClock::default());
+    let engine = engine(&clock, Arc::default());
+    let (store, leases, _tasks) = leader(&clock, engine.clone()).await;
+    store.system.grant(LeaseId(1), LeaseTtl::clamped(10, 1).unwrap()).await.unwrap();
+    engine.silence_clock();
+    let mut renewal = std::pin::pin!(leases.renew(&[LeaseId(1)], Duration::from_secs(60)));
+    for _ in 0..2 {
+        assert!(renewal.as_mut().now_or_never().is_none());
+        clock.advance(LEADER_LEASE / 2);
+    }
+    assert_eq!(renewal.now_or_never().unwrap().unwrap_err().message(), "etcdserver: request timed out");
 }
