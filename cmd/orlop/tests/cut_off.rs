@@ -132,3 +132,50 @@ async fn who_does_not_reach_the_leases_leaves_the_lead_to_one_that_does() {
     }
     assert_eq!(other.status().await.raft_term, term + 1, "nobody has led in between");
 }
+
+/// Nobody could take over, and nothing would be read until there is space.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_hears_from_too_few_stays_while_tikv_is_full() {
+    let cluster = Cluster::with_faults();
+    let [mut leader, others @ ..] = members(&cluster, ["a", "b", "c"]).await;
+    put(&leader.connect().await, "k", "1").await.unwrap();
+    let mut client = ClusterClient::new(leader.connect().await);
+    while client.member_list(MemberListRequest::default()).await.unwrap().into_inner().members.len() < 3 {
+        pause().await;
+    }
+    cluster.admin("/inject?method=KvPrewrite&kind=diskfull&count=1000000");
+    leader.program.log_line("TiKV is full");
+    others.iter().for_each(|other| other.program.signal(Signal::STOP));
+    let said = leader.program.log_line("fewer than half of the members");
+    assert!(said.contains("goes on leading"), "{said}");
+    others.iter().for_each(|other| other.program.signal(Signal::CONT));
+    for member in others.iter().chain([&leader]) {
+        member.ready().await;
+        assert_eq!(get(&member.connect().await, "k").await.as_deref(), Some("1"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_was_started_again_and_cannot_take_over_is_not_taken_for_one() {
+    let cluster = Cluster::with_faults();
+    let [mut leader, other] = members(&cluster, ["a", "b"]).await;
+    let channel = other.connect().await;
+    cluster.admin("/inject?method=KvPrewrite&kind=diskfull&count=1000000");
+    leader.program.signal(Signal::KILL);
+    leader.program.wait();
+    leader.start_again();
+    // It may be about to lead.
+    while other.metric("etcd_server_has_leader") != Some(1) {
+        pause().await;
+    }
+    let watch = WatchClient::new(channel.clone()).watch(wanting_a_leader(tokio_stream::pending())).await;
+    assert_eq!(watch.unwrap().into_inner().message().await.unwrap_err().message(), "etcdserver: no leader");
+    assert_eq!(other.metric("etcd_server_has_leader"), Some(0));
+    let grant = wanting_a_leader(LeaseGrantRequest { ttl: 600, id: 7 });
+    let granted = LeaseClient::new(channel).lease_grant(grant).await;
+    assert_eq!(granted.unwrap_err().message(), "etcdserver: no leader");
+    cluster.admin("/clear");
+    while other.metric("etcd_server_has_leader") != Some(1) {
+        pause().await;
+    }
+}

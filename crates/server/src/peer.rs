@@ -32,7 +32,7 @@ use fleet::{LinkSettings, Member, Members, Peer, Secure};
 use layout::log::Incarnation;
 use model::Revision;
 use parking_lot::Mutex;
-use partition::{Leader, Store, UserKeys};
+use partition::{Assignments, Leader, Store, UserKeys};
 use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
 use tracing::warn;
@@ -101,6 +101,7 @@ pub(crate) struct Peers {
     /// Whether partitions can have other owners than the leader.
     spreads: bool,
     keys: UserKeys,
+    assignments: Assignments,
     pub(crate) heard: Arc<Heard>,
     pub(crate) metrics: Arc<FleetMetrics>,
     /// Room for the calls that are forwarded, and for their bytes.
@@ -218,6 +219,7 @@ impl Peers {
             owners,
             spreads,
             keys: store.keys.clone(),
+            assignments: store.assignments().clone(),
             heard,
             metrics,
             room: forward::Room::new(),

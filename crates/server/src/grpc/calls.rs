@@ -129,8 +129,7 @@ pub(crate) fn wants_leader(headers: &HeaderMap) -> bool {
 /// etcd's client asks for a leader with every lease that it keeps alive.
 fn finds_no_leader(path: &str, peers: &Peers) -> bool {
     let standing = &peers.standing;
-    let is_passed_on =
-        || is_forwarded(path) && !standing.leads_here() && standing.link.connection().is_some();
+    let is_passed_on = || is_forwarded(path) && !standing.leads_here() && standing.reaches_leader();
     let is_leaderless = peers.leaderless().borrow().is_so();
     is_leaderless && !is_passed_on()
 }

@@ -62,6 +62,15 @@ pub(crate) enum Left {
 }
 
 impl Left {
+    /// A leader's reason to leave, unless TiKV has no space for a takeover: then nothing would be read anywhere until it has.
+    fn if_replaceable(self, peers: &Peers) -> Option<Left> {
+        if peers.assignments.is_engine_full() {
+            warn!("{self}. No other can take over while TiKV is full, so this server goes on leading");
+            return None;
+        }
+        Some(self)
+    }
+
     fn replaced(Member { name, .. }: &Member) -> Left {
         Left::Refused(format!(
             "another server was started with the name {name:?}, and takes the place of this one: give each server a \
@@ -190,6 +199,7 @@ impl Heartbeat {
                 let before = members.iter().filter(|member| member.name != leader.name && member.name < *own);
                 self.rank.store(u32::try_from(before.count()).unwrap_or(u32::MAX), Ordering::Relaxed);
                 let refusal = Refusal::try_from(refusal).unwrap_or(Refusal::NotLeading);
+                self.peers.standing.note_answer(refusal == Refusal::None);
                 if refusal == Refusal::None {
                     self.reached.store(true, Ordering::Relaxed);
                     hear_of(&self.system, alarms);
@@ -254,7 +264,7 @@ impl Heartbeat {
             Ok(()) | Err(Refused::Full) => {}
         }
         match members.is_cut_off(now) {
-            true => Err(Left::CutOff),
+            true => Left::CutOff.if_replaceable(&self.peers).map_or(Ok(()), Err),
             false => Ok(()),
         }
     }

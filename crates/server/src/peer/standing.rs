@@ -18,6 +18,9 @@ const LEADERLESS_LEASES: u32 = 5;
 /// PD elects (`docs/tikv.md`), and then no other server has more to tell: watches that ended would be made anew without a pause.
 const BLIND_TIME_MIN: Duration = Duration::from_secs(40);
 
+/// For so long one that says that it does not lead may be about to: its takeover can meet such an election.
+const REFUSED_TIME_MAX: Duration = Duration::from_secs(30);
+
 /// Who carries out what changes something.
 #[derive(Clone)]
 pub(crate) struct Standing {
@@ -28,6 +31,15 @@ pub(crate) struct Standing {
     given_up: Shutdown,
     clock: Arc<dyn Clock>,
     pub(crate) link: Link,
+    refusals: watch::Sender<Option<Refusals>>,
+}
+
+/// When heartbeats were refused, since the last one that was not. The log names a leader until another one has taken over, and a later
+/// process of that name may answer at its address.
+#[derive(Clone, Copy)]
+struct Refusals {
+    first: Duration,
+    last: Duration,
 }
 
 /// Why a process takes it that nobody leads.
@@ -63,12 +75,28 @@ impl Standing {
         clock: Arc<dyn Clock>,
         link: Link,
     ) -> Standing {
-        Standing { here, stopping, given_up, clock, link }
+        Standing { here, stopping, given_up, clock, link, refusals: watch::Sender::default() }
     }
 
     /// Whether this process carries out what clients ask of it.
     pub(crate) fn leads_here(&self) -> bool {
         *self.here.borrow()
+    }
+
+    /// Whether there is a connection with the one that the log names, unless that has said for long that it does not lead.
+    pub(crate) fn reaches_leader(&self) -> bool {
+        self.link.connection().is_some() && !self.is_refused()
+    }
+
+    fn is_refused(&self) -> bool {
+        self.refusals.borrow().is_some_and(|Refusals { first, last }| last > first + REFUSED_TIME_MAX)
+    }
+
+    /// A heartbeat was answered: by one that `leads`, or not.
+    pub(super) fn note_answer(&self, leads: bool) {
+        let last = self.clock.now();
+        let first = self.refusals.borrow().map_or(last, |before| before.first);
+        self.refusals.send_replace((!leads).then_some(Refusals { first, last }));
     }
 
     /// Whether this process leads, as it changes.
@@ -85,11 +113,12 @@ impl Standing {
         leaderless: watch::Sender<Leaderless>,
     ) {
         let (mut here, mut link) = (self.here.clone(), self.link.clone());
+        let mut answers = self.refusals.subscribe();
         let mut silent_since: Option<Duration> = None;
         loop {
             let is_shown = !*held_up.borrow_and_update();
-            let is_led = *here.borrow_and_update() || link.connection().is_some() && is_shown;
-            // From the loss on: a leader is connected for days, and nothing wakes this meanwhile.
+            let is_led = *here.borrow_and_update() || self.reaches_leader() && is_shown;
+            // From the loss on: a process leads for days, and nothing wakes this meanwhile.
             let since = silent_since.filter(|_| !is_led).unwrap_or_else(|| self.clock.now());
             silent_since = (!is_led).then_some(since);
             if is_led {
@@ -100,6 +129,7 @@ impl Standing {
                 biased;
                 changed = here.changed() => if changed.is_err() { return },
                 () = link.changed() => {}
+                Ok(()) = answers.changed() => {}
                 Ok(()) = held_up.changed() => {}
                 () = self.clock.sleep_until(since + lease * LEADERLESS_LEASES), if !is_led && !is_said => {
                     leaderless.send_modify(|why| why.is_silent = true);
@@ -222,6 +252,18 @@ mod tests {
         assert!(is_said_after(1));
         reaches.send_replace(());
         assert!(!is_said_after(0));
+    }
+
+    #[tokio::test]
+    async fn one_that_does_not_lead_yet_has_the_time_of_a_slow_takeover() {
+        let time = ManualClock::default();
+        let standing = standing(&time, watch::channel(false).1);
+        let is_refused = [false, false, false, false, true, false].map(|leads| {
+            time.advance(REFUSED_TIME_MAX / 2);
+            standing.note_answer(leads);
+            standing.is_refused()
+        });
+        assert_eq!(is_refused, [false, false, false, true, false, false]);
     }
 
     /// Each watch that wants a leader ends when it is said that there is none, and has to be made anew.

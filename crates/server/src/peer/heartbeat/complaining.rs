@@ -87,7 +87,8 @@ impl Complaining {
             return Some(Left::replaced(&self.peers.own));
         }
         let names = self.peers.members.lock().outnumbered_by(complaining, self.clock.now())?;
-        Some(Left::Unreached { names: names.join(", "), urls: self.peers.own.peer_urls.join(", ") })
+        Left::Unreached { names: names.join(", "), urls: self.peers.own.peer_urls.join(", ") }
+            .if_replaceable(&self.peers)
     }
 
     /// The term of whoever leads, as far as that is known.

@@ -54,7 +54,10 @@ impl Probing {
             }
             let Some(unreached) = self.compare(&keys).await else { continue };
             if self.peers.standing.leads_here() {
-                return Left::EngineUnreached(unreached);
+                let Some(left) = Left::EngineUnreached(unreached).if_replaceable(&self.peers) else {
+                    continue;
+                };
+                return left;
             }
             *self.peers.engine_unreached.lock() = Some(unreached.clone());
             warn!("{unreached}. Until then it is not ready");
