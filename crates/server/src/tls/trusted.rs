@@ -13,8 +13,9 @@ use x509_cert::crl::{CertificateList, TbsCertList};
 use x509_cert::der::Decode as _;
 use x509_cert::der::asn1::OctetString;
 use x509_cert::der::oid::AssociatedOid as _;
+use x509_cert::der::oid::db::rfc5280::{ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH};
 use x509_cert::ext::Extensions;
-use x509_cert::ext::pkix::{AuthorityKeyIdentifier, BasicConstraints, KeyUsage};
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage};
 
 use super::authorities::Authority;
 use super::files::{TlsError, certificates, roots_of};
@@ -49,6 +50,8 @@ impl Trusted {
             } else if !may_sign(own) {
                 pinned.extend((own.issuer() == own.subject()).then(|| der.clone()));
                 "it is no authority (basicConstraints CA:TRUE, keyUsage keyCertSign)"
+            } else if !is_for_clients(own) {
+                "it is not for clients (extendedKeyUsage clientAuth)"
             } else {
                 let anchors = roots_of(file, vec![der.clone()])?.roots.into_iter();
                 authorities.extend(anchors.map(|anchor| Authority { anchor, validity: validity(own) }));
@@ -57,8 +60,8 @@ impl Trusted {
             warn!(file = %file.display(), subject = %own.subject(), reason, "a trusted certificate vouches for no other");
         }
         if authorities.is_empty() && pinned.is_empty() && !has_revoked {
-            let reason =
-                "no certificate in it may sign others (basicConstraints CA:TRUE): expected the authority's";
+            let reason = "no certificate in it may sign others for clients (basicConstraints CA:TRUE, and clientAuth among any \
+                 extendedKeyUsage): expected the authority's";
             return Err(TlsError::content(file, reason));
         }
         Ok(Trusted { all: roots_of(file, all)?, authorities, pinned })
@@ -78,6 +81,14 @@ fn may_sign(certificate: &TbsCertificateInner<Raw>) -> bool {
     let usage = certificate.get_extension::<KeyUsage>();
     certificate.version() != Version::V3
         || (is_authority && usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign())))
+}
+
+/// An authority that names usages signs for no others, as Go's `crypto/x509` has it.
+fn is_for_clients(certificate: &TbsCertificateInner<Raw>) -> bool {
+    let allows = |usages: ExtendedKeyUsage| {
+        usages.0.iter().any(|usage| [ID_KP_CLIENT_AUTH, ANY_EXTENDED_KEY_USAGE].contains(usage))
+    };
+    certificate.get_extension().is_ok_and(|usages| usages.is_none_or(|(_, usages)| allows(usages)))
 }
 
 /// Whether a list names a certificate that another one has signed. The list is the operator's, and its signature is not looked

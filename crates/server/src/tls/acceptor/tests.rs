@@ -287,6 +287,19 @@ async fn an_authority_lets_its_clients_in_only_while_a_certificate_of_its_own_is
 }
 
 #[tokio::test]
+async fn an_authority_that_is_only_for_servers_lets_no_client_in() {
+    use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
+    let files = Files::new();
+    for (usages, comes_in) in [(&[ServerAuth][..], false), (&[ServerAuth, ClientAuth], true), (&[Any], true)]
+    {
+        let other = Authority::only_for("other", usages);
+        fs::write(files.path("ca.pem"), other.pem() + &files.authority.pem()).unwrap();
+        let client = Client::of(&files.authority).showing(other.client("a"));
+        assert_eq!(meet(&acceptor(files.mutual()).await, &client).await.is_ok(), comes_in, "{usages:?}");
+    }
+}
+
+#[tokio::test]
 async fn an_authority_whose_dates_cannot_be_read_keeps_no_others_clients_out() {
     let (files, ancient) = (Files::new(), Authority::new("ancient").of_the_years(1, 3000));
     fs::write(files.path("ca.pem"), ancient.pem() + &files.authority.pem()).unwrap();

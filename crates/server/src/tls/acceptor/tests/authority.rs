@@ -39,7 +39,14 @@ impl Credentials {
 
 impl Authority {
     pub(super) fn new(name: &str) -> Authority {
-        let issuer = CertifiedIssuer::self_signed(authority(name), KeyPair::generate().unwrap()).unwrap();
+        Authority::only_for(name, &[])
+    }
+
+    /// Whose certificate says what it is good for, unless there are no `usages`.
+    pub(super) fn only_for(name: &str, usages: &[ExtendedKeyUsagePurpose]) -> Authority {
+        let mut params = authority(name);
+        params.extended_key_usages = usages.to_vec();
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         Authority { issuer, serial: AtomicU64::new(1) }
     }
 
