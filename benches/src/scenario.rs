@@ -120,13 +120,13 @@ impl Scale {
             pods: 15_000,
             node_leases: 10_000,
             expiring: 10_000,
-            expiry_after: Duration::from_secs(15),
+            expiry_after: Duration::from_secs(30),
             compact_every: Duration::from_secs(5),
             start_keys: 100_000,
             cold_keys: 20_000,
             sizes: vec![10_000, 100_000],
             generations: 2,
-            row_time_max: Duration::from_secs(30),
+            row_time_max: Duration::from_secs(60),
             scenario_time_max: Duration::from_secs(180),
         }
     }

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
 };
 
 use super::Stage;
-use super::objects::{MANY, Objects, fill, updating};
+use super::objects::{MANY, Objects, fill, filling, updating};
 use crate::connection::{Error, Link};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{EVENTS, Kind, OTHERS};
@@ -88,7 +88,7 @@ async fn leased(stage: &Stage<'_>, lease_keys: u64, value_bytes: usize) -> Resul
             Ok(Some(1))
         }
     };
-    drive(&stage.link, Pace::full(MANY, stage.scale.scenario_time_max), operation).await?;
+    drive(&stage.link, filling(stage), operation).await?;
     Ok(())
 }
 

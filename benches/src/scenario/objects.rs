@@ -262,9 +262,14 @@ pub(super) async fn create_each(stage: &Stage<'_>, objects: &Rc<Objects>, count:
             }
         }
     };
+    drive(&stage.link, filling(stage), operation).await.map(drop)
+}
+
+/// How a system is filled fastest with single creates.
+pub(super) fn filling(stage: &Stage<'_>) -> Pace {
     // kine takes three times as many from one client as from many.
     let clients = if stage.running.system == System::Kine { 1 } else { MANY };
-    drive(&stage.link, Pace::full(clients, stage.scale.scenario_time_max), operation).await.map(drop)
+    Pace::full(clients, stage.scale.scenario_time_max)
 }
 
 /// Updates each object once.
