@@ -95,16 +95,13 @@ pub(crate) fn recover(fs: &dyn Fs, config: &Config) -> Result<Recovered, OpenErr
         }
         write_format(fs)?;
     }
-    reader.remove_retired(&found, &names, last, &scanned)?;
+    // Before anything is removed on the word of the last segment: it may be a stray one.
+    let others = reader.needed_beside(last, &scanned, &found)?;
+    reader.remove_retired(&found, &names, |id| *id == last || others.contains(id))?;
     // Before hints are made again: on a full disk they would take its space.
     let reserve = reserve(fs, config);
     let mut segments = BTreeMap::new();
     let mut runs = Vec::new();
-    let others: BTreeSet<u32> =
-        scanned.manifest.iter().filter(|id| !scanned.retired.contains(id)).copied().collect();
-    if others.last().is_some_and(|&id| id >= last) {
-        return Err(corrupt(fs, &segment_name(last), 0, "its manifest names a segment that is not older"));
-    }
     // Whether these are the segments of one log: a file that was put back from elsewhere need not fit.
     let mut last_seq = 0;
     let follows = |id, first_seq, last_seq| match first_seq > last_seq {

@@ -60,12 +60,7 @@ impl Reader<'_> {
 
     fn open_segment(&self, segment: u32) -> Result<(Arc<dyn File>, SegmentHeader), OpenError> {
         let name = segment_name(segment);
-        let file = match self.fs.open(&name) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(corrupt(self.fs, &name, 0, "the file is missing, although data in it is needed"));
-            }
-            other => at(self.fs, "open", &name, other)?,
-        };
+        let file = at(self.fs, "open", &name, self.fs.open(&name))?;
         let header = read_header(file.as_ref()).map_err(|error| self.walk_error(segment, error))?;
         if header.segment != segment {
             return Err(corrupt(self.fs, &name, 0, "the file holds another segment than its name says"));
@@ -178,16 +173,33 @@ impl Reader<'_> {
         Ok((active, scanned))
     }
 
+    /// The segments of which the last one says that they are needed. An error unless all are older, and were found.
+    pub(super) fn needed_beside(
+        &self,
+        last: u32,
+        scanned: &Scanned,
+        found: &BTreeSet<u32>,
+    ) -> Result<BTreeSet<u32>, OpenError> {
+        let name = segment_name(last);
+        let others: BTreeSet<u32> =
+            scanned.manifest.iter().filter(|id| !scanned.retired.contains(id)).copied().collect();
+        if others.last().is_some_and(|&id| id >= last) {
+            return Err(corrupt(self.fs, &name, 0, "its manifest names a segment that is not older"));
+        }
+        if let Some(&missing) = others.difference(found).next() {
+            let reason = format!("the file is missing, although data in it is needed, as {name} says");
+            return Err(corrupt(self.fs, &segment_name(missing), 0, &reason));
+        }
+        Ok(others)
+    }
+
     /// Removes files of which the log says that nothing of them is needed.
     pub(super) fn remove_retired(
         &self,
         found: &BTreeSet<u32>,
         names: &[String],
-        last: u32,
-        scanned: &Scanned,
+        needed: impl Fn(&u32) -> bool,
     ) -> Result<(), OpenError> {
-        let needed =
-            |id: &u32| *id == last || (scanned.manifest.contains(id) && !scanned.retired.contains(id));
         for id in found.iter().filter(|id| !needed(id)) {
             info!(segment = id, "removing a segment that was retired before the last stop");
             at(self.fs, "remove", &segment_name(*id), self.fs.remove(&segment_name(*id)))?;

@@ -162,6 +162,28 @@ async fn a_segment_of_another_life_is_found_and_named() {
     assert!(error.contains(name.as_str()) && error.contains("does not follow"), "{error}");
 }
 
+/// As when a copy of the directory was put back, and one newer file was left.
+#[tokio::test]
+async fn a_stray_segment_of_a_later_time_has_no_other_one_removed() {
+    let (fs, records) = filled().await;
+    let later = fs.after_kill();
+    let engine = open(&later).unwrap();
+    for _ in 0..2 {
+        engine.reclaim().await.unwrap();
+        for (key, _) in &records {
+            engine.commit(put(str::from_utf8(key).unwrap(), vec![0; 700])).await.unwrap();
+        }
+    }
+    engine.close().await;
+    let stray = named(&later, ".seg").pop().unwrap();
+    crate::fs::Fs::create(&fs, &stray).unwrap();
+    fs.set_content(&stray, later.content(&stray));
+    let error = open(&fs).err().unwrap().to_string();
+    crate::fs::Fs::remove(&fs, &stray).unwrap();
+    assert_eq!(dump(&open(&fs).unwrap()).await, records);
+    assert!(error.contains(&stray), "{error}");
+}
+
 #[tokio::test]
 async fn a_segment_that_was_cut_is_found_and_named() {
     let (original, _) = filled().await;
