@@ -34,11 +34,11 @@ fn small() -> Config {
     config
 }
 
-fn open(fs: &SimFs) -> Result<EmbeddedEngine, OpenError> {
+pub(crate) fn open(fs: &SimFs) -> Result<EmbeddedEngine, OpenError> {
     EmbeddedEngine::open_on(small(), Arc::new(fs.clone()))
 }
 
-fn put(key: &str, value: impl Into<Bytes>) -> Batch {
+pub(crate) fn put(key: &str, value: impl Into<Bytes>) -> Batch {
     let mut batch = Batch::new();
     batch.put(key.to_owned(), value);
     batch

@@ -4,7 +4,7 @@
 mod relocate;
 mod signals;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,11 +31,18 @@ pub(crate) struct Upkeep {
     untold: RefCell<Option<String>>,
     /// The memory of the last hint, while others wait: the system would clear as much for each of them.
     last_hint: RefCell<Items>,
+    /// When the next segment's file could not be prepared, if that was the last try.
+    no_spare_at: Cell<Option<Duration>>,
 }
 
 impl Upkeep {
     pub(crate) fn new(shared: Arc<Shared>) -> Upkeep {
-        Upkeep { shared, untold: RefCell::default(), last_hint: RefCell::default() }
+        Upkeep {
+            shared,
+            untold: RefCell::default(),
+            last_hint: RefCell::default(),
+            no_spare_at: Cell::default(),
+        }
     }
 
     /// Works until the engine is closed.
@@ -81,7 +88,7 @@ impl Upkeep {
             let header = read_header(file.as_ref())?;
             let mut walker = Walker::new(file.as_ref(), header).map_err(WalkError::Io)?;
             let mut gather = Gather::reusing(memory);
-            while let Some(frame) = walker.next()? {
+            while let Some(frame) = walker.next_of_sealed()? {
                 gather.add(&frame)?;
             }
             let summary = Summary { header, end: walker.at, last_seq: walker.seq - 1 };
@@ -133,11 +140,18 @@ impl Upkeep {
             return;
         }
         let config = &self.shared.config;
+        let (now, failed_at) = (config.clock.now(), self.no_spare_at.get());
+        // The writer asks after each group of batches, also of refused ones.
+        if failed_at.is_some_and(|failed_at| now < failed_at + FULL_RETRY) {
+            return;
+        }
         match allocate_spare(self.shared.fs.as_ref(), config.segment_bytes, config.segment_bytes) {
             Ok(ready) => *spare = Some(ready),
+            Err(_) if failed_at.is_some() => {}
             // Whoever needs it meets the same error, and can say it to someone.
             Err(error) => info!(%error, "could not prepare the next segment file"),
         }
+        self.no_spare_at.set(spare.is_none().then_some(now));
     }
 
     /// After the disk was full: sets the reserve aside again before anything else takes the space.
@@ -192,13 +206,19 @@ fn read_error(error: &CommitError) -> ReadError {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
+    use base::ManualClock;
     use engine::{Batch, Engine};
 
     use super::*;
+    use crate::format::{FRAME_HEADER_LEN, SEGMENT_HEADER_LEN};
     use crate::fs::Fs;
     use crate::fs::sim::SimFs;
     use crate::recover::recover;
+    use crate::reserve::RESERVE_NAME;
     use crate::state::State;
+    use crate::tests::{open, put, writer_alone};
     use crate::{Config, EmbeddedEngine};
 
     /// The upkeep of a directory whose first segment is complete, and nobody else.
@@ -263,5 +283,52 @@ mod tests {
         signals.hint(1);
         signals.stop();
         assert!(!is_written(), "the next start makes it");
+    }
+
+    #[tokio::test]
+    async fn a_segment_that_was_cut_between_two_frames_gets_no_hint_that_would_hide_it() {
+        let fs = SimFs::default();
+        let upkeep = upkeep_alone(&fs).await;
+        let _ = fs.remove(&crate::format::hint_name(1));
+        fs.open(&segment_name(1)).unwrap().set_len((SEGMENT_HEADER_LEN + FRAME_HEADER_LEN) as u64).unwrap();
+        upkeep.hint(1);
+        assert!(recover(&fs, &upkeep.shared.config).is_err());
+        assert!(matches!(upkeep.reclaim_all(), Err(ReadError::Corrupt(_))));
+    }
+
+    #[tokio::test]
+    async fn new_data_does_not_wait_for_the_end_of_a_reclaim_that_has_found_space() {
+        let fs = SimFs::default();
+        let engine = open(&fs).unwrap();
+        for key in ["a", "a", "b", "c", "d"] {
+            engine.commit(put(key, vec![1; 2000])).await.unwrap();
+        }
+        engine.close().await;
+        let (shared, writer) = writer_alone(&fs);
+        fs.remove(RESERVE_NAME).unwrap();
+        shared.reserve.store(0, Ordering::Release);
+        std::thread::scope(|scope| {
+            scope.spawn(|| writer.run());
+            let reclaimed = scope.spawn(|| Upkeep::new(shared.clone()).reclaim_all()).join();
+            assert!(shared.queue.push(Request::Close).is_ok());
+            reclaimed.unwrap().unwrap();
+        });
+        assert!(shared.takes_new_data());
+    }
+
+    #[test]
+    fn a_full_disk_is_not_asked_for_the_next_segment_with_every_write() {
+        let (fs, clock) = (SimFs::default(), Arc::<ManualClock>::default());
+        let config = Config { clock: clock.clone(), segment_bytes: SEGMENT_BYTES_MIN, ..Config::new("data") };
+        let state = State::new(crate::index::Index::new(config.siblings.clone()), [].into(), 0);
+        let upkeep = Upkeep::new(Arc::new(Shared::new(config, Arc::new(fs.clone()), state, 1)));
+        let is_prepared = |capacity| {
+            fs.set_capacity(capacity);
+            upkeep.spare();
+            upkeep.shared.spare.lock().is_some()
+        };
+        assert!(!is_prepared(Some(0)) && !is_prepared(None));
+        clock.advance(FULL_RETRY);
+        assert!(is_prepared(None));
     }
 }

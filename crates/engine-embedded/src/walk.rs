@@ -108,6 +108,14 @@ impl<'f> Walker<'f> {
         Ok(Some(Frame { header, body_start, body: &self.window[from..from + body_len] }))
     }
 
+    /// As [`Walker::next`], in a segment that was completed: it ends with its footer, and nowhere else.
+    pub(crate) fn next_of_sealed(&mut self) -> Result<Option<Frame<'_>>, WalkError> {
+        if self.at == self.len && !self.sealed {
+            return Err(WalkError::Bad { offset: self.at, reason: "the file ends before the segment does" });
+        }
+        self.next()
+    }
+
     /// The bytes at `offset`, which the caller knows to lie in the file.
     fn bytes(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let window_end = self.window_start + self.window.len() as u64;

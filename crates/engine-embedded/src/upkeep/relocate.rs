@@ -153,6 +153,10 @@ impl Upkeep {
                     Failure::Read(_) | Failure::Incomplete => {}
                 }
             }
+            // New data is refused until the reserve is back, and the other segments may take minutes.
+            if !self.shared.takes_new_data() {
+                self.look_for_space();
+            }
             self.urgent();
         }
     }
@@ -295,12 +299,12 @@ impl Upkeep {
         // All of it is read before any of it is copied: a segment that was copied in part, and stays because the rest cannot be
         // read, would have to be covered by every later deletion, of whatever key.
         let mut walker = walk()?;
-        while let Some(frame) = walker.next()? {
+        while let Some(frame) = walker.next_of_sealed()? {
             check_records(&frame)?;
         }
         walker = walk()?;
         let mut step = Step::default();
-        while let Some(frame) = walker.next()? {
+        while let Some(frame) = walker.next_of_sealed()? {
             if !matches!(frame.header.kind, FrameKind::Batch | FrameKind::Relocation) {
                 continue;
             }
