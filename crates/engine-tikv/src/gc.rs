@@ -58,7 +58,9 @@ impl Shared {
                 "old versions were collected earlier than this store needs them; from now on they are kept"
             );
         }
-        self.held_from.store(held_from, Ordering::Release);
+        // PD lets anybody move it past what services hold, and TiKV's own client libraries do.
+        let collected = self.pd.safe_point().await.map_err(|error| error.to_string())?;
+        self.held_from.store(held_from.max(collected), Ordering::Release);
         self.held_at.store(now.version(), Ordering::Release);
         Ok(least.safe_point)
     }

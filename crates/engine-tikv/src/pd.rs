@@ -26,10 +26,10 @@ use tracing::warn;
 
 use self::codec::{decode_key, encode_before, encode_key};
 use self::messages::{
-    GetMembersRequest, GetMembersResponse, GetRegionRequest, GetRegionResponse, GetStoreRequest,
-    GetStoreResponse, Region, RequestHeader, ResponseHeader, ScanRegionsRequest, ScanRegionsResponse, Store,
-    UpdateGcSafePointRequest, UpdateGcSafePointResponse, UpdateServiceGcSafePointRequest,
-    UpdateServiceGcSafePointResponse,
+    GetGcSafePointRequest, GetGcSafePointResponse, GetMembersRequest, GetMembersResponse, GetRegionRequest,
+    GetRegionResponse, GetStoreRequest, GetStoreResponse, Region, RequestHeader, ResponseHeader,
+    ScanRegionsRequest, ScanRegionsResponse, Store, UpdateGcSafePointRequest, UpdateGcSafePointResponse,
+    UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
 };
 pub(crate) use self::messages::{Peer, RegionEpoch};
 use crate::config::{Config, ConfigError, Tls};
@@ -121,7 +121,7 @@ call!(GetRegionRequest, GetRegionResponse, "/pdpb.PD/GetRegion");
 call!(GetStoreRequest, GetStoreResponse, "/pdpb.PD/GetStore");
 call!(ScanRegionsRequest, ScanRegionsResponse, "/pdpb.PD/ScanRegions");
 call!(UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse, "/pdpb.PD/UpdateServiceGCSafePoint");
-
+call!(GetGcSafePointRequest, GetGcSafePointResponse, "/pdpb.PD/GetGCSafePoint");
 call!(UpdateGcSafePointRequest, UpdateGcSafePointResponse, "/pdpb.PD/UpdateGCSafePoint");
 
 impl Pd {
@@ -243,6 +243,11 @@ impl Pd {
         let response = self.ask(ask).await?;
         let service = String::from_utf8_lossy(&response.service_id).into_owned();
         Ok(LeastSafePoint { service, safe_point: response.min_safe_point })
+    }
+
+    /// The safe point of the whole cluster.
+    pub(crate) async fn safe_point(&self) -> Result<u64, PdError> {
+        Ok(self.ask(|header| GetGcSafePointRequest { header }).await?.safe_point)
     }
 
     /// Moves the safe point of the whole cluster, and returns where it is now: a higher one stays.

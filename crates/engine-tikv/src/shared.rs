@@ -34,7 +34,7 @@ pub(crate) struct Shared {
     pub(crate) slow_scans: Semaphore,
     /// Bytes of keys and values that this process has committed.
     pub(crate) written_bytes: AtomicU64,
-    /// Versions below this timestamp may be missing although their lifetime is not over; 0 where none are.
+    /// Versions below this timestamp may be missing, also where their lifetime is not over.
     pub(crate) held_from: AtomicU64,
     /// When the cluster was told last what this store needs, as a timestamp.
     pub(crate) held_at: AtomicU64,

@@ -26,7 +26,7 @@ use self::messages::{
 };
 use self::pauses::Pauses;
 use self::routes::{Route, Routes};
-use crate::error::{is_disk_full, is_entry_too_large, text};
+use crate::error::{busy, is_disk_full, is_entry_too_large, text};
 use crate::limits::{
     COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, PART_BYTES_MAX, PARTS_AT_ONCE_MAX,
     SAFE_AGE_MAX,
@@ -338,6 +338,7 @@ impl Sender {
         match Box::pin(self.client.resolve_locks(locks, self.start.clone(), Backoff::no_backoff())).await {
             Ok(alive) if alive.is_empty() => Setback::Cleared,
             Ok(alive) => Setback::Passing(Error::ResolveLockError(alive)),
+            Err(error) if busy(&error).is_some() => Setback::Passing(error),
             Err(error) => Setback::Lasting(error),
         }
     }

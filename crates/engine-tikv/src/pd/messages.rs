@@ -173,3 +173,17 @@ pub(super) struct UpdateGcSafePointResponse {
     #[prost(uint64, tag = "2")]
     pub(super) new_safe_point: u64,
 }
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GetGcSafePointRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<RequestHeader>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GetGcSafePointResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<ResponseHeader>,
+    #[prost(uint64, tag = "2")]
+    pub(super) safe_point: u64,
+}

@@ -311,6 +311,17 @@ async fn a_batch_follows_another_whose_secondary_keys_are_still_locked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_batch_is_not_begun_anew_because_tikv_is_too_busy_to_clear_a_lock() {
+    let two = TwoRegions::start().await;
+    let engine = two.cluster.connect().await;
+    two.cluster.inject("KvCommit", "refuse", &two.record, BEYOND_RETRIES).await;
+    assert_eq!(engine.commit(two.batch()).await, Ok(()));
+    two.cluster.inject("KvCheckTxnStatus", "busy", &two.slot, 1).await;
+    assert_eq!(engine.commit(batch_of(&two.cluster.key("b-slot"), &[(&two.record, "2")])).await, Ok(()));
+    assert_eq!(two.cluster.calls("KvBatchRollback").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn regions_that_split_and_move_under_a_batch_do_not_divide_it() {
     let two = TwoRegions::start().await;
     let engine = two.cluster.connect().await;

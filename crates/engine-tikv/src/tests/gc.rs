@@ -147,6 +147,23 @@ async fn a_long_read_fails_instead_of_missing_keys_when_a_server_with_a_shorter_
     assert_eq!(snapshot.get(&cluster.key("a")).await, Err(too_old));
 }
 
+/// As `KVStore.GC` of TiKV's client for Go does, and `gc` of `tikv-client`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_read_fails_instead_of_missing_keys_when_somebody_has_collected_who_heeds_no_service() {
+    let Some(cluster) = Cluster::with_own_clock() else { return };
+    let engine = cluster.connect_with(Config { gc_lifetime: LIFETIME * 10, ..config(&cluster) }).await;
+    engine.commit(put(&cluster, "a", "old")).await.unwrap();
+    let snapshot = engine.snapshot().await.unwrap();
+    engine.commit(put(&cluster, "a", "new")).await.unwrap();
+    let replaced = engine.shared().timestamp().await.unwrap();
+    cluster.admin("/advance?ms=120000").await;
+    engine.shared().pd.move_safe_point(replaced.version()).await.unwrap();
+    cluster.admin("/collected").await;
+    let too_old = ReadError::Unavailable("the snapshot is older than what the cluster has kept".to_owned());
+    assert_eq!(snapshot.get(&cluster.key("a")).await, Err(too_old));
+    assert_eq!(values(&engine, &[&cluster.key("a")]).await, [Some("new".into())]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_longer_lifetime_is_no_reason_to_fail() {
     let Some(cluster) = Cluster::with_own_clock() else { return };
