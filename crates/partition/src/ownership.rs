@@ -188,9 +188,9 @@ impl Ownership {
                 Some(ToOwner::Settled(_, request)) => line.settled(request),
                 Some(ToOwner::DeleteAttached(tenure, request, lease, count)) => {
                     let (ownership, line) = (self.clone(), line.clone());
-                    let spawn = &self.opening.world.supervisor;
-                    spawn.spawn("lease keys", TaskKind::Request, async move {
-                        let detached = ownership.delete_attached(tenure, lease, count).await;
+                    let recalled = recalls.lock().get(&tenure).map(watch::Sender::subscribe);
+                    self.opening.world.supervisor.spawn("lease keys", TaskKind::Request, async move {
+                        let detached = ownership.delete_attached(tenure, recalled, lease, count).await;
                         line.say(FromOwner::Detached(tenure, request, detached));
                         Ok::<(), Infallible>(())
                     });
@@ -278,21 +278,31 @@ impl Ownership {
         end.map_err(|lost| lost.reason)
     }
 
+    /// Given up with the tenure, which is over where there is no `recalled`: by the next one another lease may have the id.
     async fn delete_attached(
         &self,
         tenure: Tenure,
+        recalled: Option<watch::Receiver<bool>>,
         lease: LeaseId,
         count: usize,
     ) -> Result<Detached, String> {
         let gone = || "the partition is owned no more".to_owned();
         let room = self.rooms.at(tenure.partition.place()).ok_or_else(gone)?;
         let commands = room.commands.upgrade().ok_or_else(gone)?;
-        let room = self.room.clone().acquire_owned().await.map_err(|_| gone())?;
-        let (to, answer) = oneshot::channel();
-        let reply = Reply { to, room, weight_bytes: 0, partitions: 0, traced: None };
-        commands.send(Command::DeleteAttached(lease, count, reply)).await.map_err(|_| gone())?;
-        drop(commands);
-        let answer = answer.await.map_err(|_| gone())?;
-        answer.map_err(|failure| failure.to_string())
+        let mut recalled = recalled.ok_or_else(gone)?;
+        let deleting = async {
+            let room = self.room.clone().acquire_owned().await.map_err(|_| gone())?;
+            let (to, answer) = oneshot::channel();
+            let reply = Reply { to, room, weight_bytes: 0, partitions: 0, traced: None };
+            commands.send(Command::DeleteAttached(lease, count, reply)).await.map_err(|_| gone())?;
+            drop(commands);
+            let answer = answer.await.map_err(|_| gone())?;
+            answer.map_err(|failure| failure.to_string())
+        };
+        tokio::select! {
+            biased;
+            _ = recalled.wait_for(|recalled| *recalled) => Err(gone()),
+            detached = deleting => detached,
+        }
     }
 }

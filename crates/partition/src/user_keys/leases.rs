@@ -37,7 +37,8 @@ impl UserKeys {
     }
 
     /// Deletes keys that hang on `lease`, up to `count` in each partition, those at one revision, with ordinary delete events. In all
-    /// partitions at once that have some: one that cannot be written keeps its own keys, and no others.
+    /// partitions at once that have some: one that cannot be written keeps its own keys, and no others. Its failure is told when the others
+    /// have none left, as whoever is told pauses.
     ///
     /// When none is left, no batch that was begun before the call can add one: so of a lease that is being revoked that is final.
     pub async fn delete_attached(&self, lease: LeaseId, count: usize) -> Result<Detached, TxnFailure> {
@@ -45,8 +46,13 @@ impl UserKeys {
         let earlier_batches = office.numbering.all_settled();
         let detaching =
             self.shared.places_of(lease).into_iter().map(|place| self.detach(place, lease, count));
-        let deleted = join_all(detaching).await.into_iter().sum::<Result<usize, TxnFailure>>()?;
-        let left = self.attached_count(lease);
+        let of_each = join_all(detaching).await;
+        let (deleted, left) = (of_each.iter().flatten().sum(), self.attached_count(lease));
+        if let Some(failure) = of_each.into_iter().find_map(Result::err)
+            && (deleted == 0 || left == 0)
+        {
+            return Err(failure);
+        }
         if left > 0 || is_planted(PlantedBug::LeaseEndsAtOnce) {
             return Ok(Detached { deleted, left });
         }

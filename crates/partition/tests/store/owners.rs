@@ -85,6 +85,30 @@ async fn a_tenure_that_ends_late_leaves_the_next_one_as_it_is() {
     .await;
 }
 
+/// By then the leader may have ended the lease itself, and another one may have its id.
+#[tokio::test]
+async fn keys_of_a_lease_are_not_deleted_in_a_later_tenure_than_that_was_asked_in() {
+    with_owner(async |owner, mut leader| {
+        let first = leader.assign(1).await;
+        let meanwhile = async {
+            let (_, request) = leader.asked().await;
+            leader.says.send(ToOwner::DeleteAttached(first, 1, LEASE, 10)).unwrap();
+            settle().await;
+            leader.says.send(ToOwner::Recall(first)).unwrap();
+            settle().await;
+            while leader.hears.try_recv().is_ok() {}
+            leader.assign(2).await;
+            leader.says.send(ToOwner::Granted(first, request, Err("it is over".to_owned()))).unwrap();
+        };
+        join(owner.txn(put("a", "stuck")), meanwhile).await.0.unwrap_err();
+        settle().await;
+        while let Ok(said) = leader.hears.try_recv() {
+            assert!(matches!(said, FromOwner::Released(_)), "{said:?}");
+        }
+    })
+    .await;
+}
+
 /// R10. An owner that does not lead holds nothing up; a hold that it takes as the leader comes too late for what it had begun before.
 #[tokio::test]
 async fn an_older_range_that_is_read_once_its_owner_leads_misses_no_key_that_was_reclaimed_meanwhile() {
@@ -373,6 +397,11 @@ async fn a_partition_that_cannot_be_taken_back_holds_up_no_other_one_for_long() 
     let (second, detached, split) = within(&clock, Duration::ZERO, at_once).await;
     assert!(second.is_err() && split.is_err(), "nobody waits for it any more");
     assert_eq!(detached.unwrap_err(), first.unwrap_err(), "and all are told why");
+    for key in ["b", "c", "d"] {
+        keys.txn(Txn::only(put_op(key, "x", LEASE))).await.unwrap();
+    }
+    while keys.delete_attached(LEASE, 1).await.is_ok() {}
+    assert_eq!(keys.attached(LEASE), ["z"], "the others go without a pause");
 
     takeover.release();
     settle().await;

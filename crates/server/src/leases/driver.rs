@@ -5,6 +5,7 @@ use std::time::Duration;
 use base::{Failure, Shutdown};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use layout::system::Alarm;
 use lease::{ExpiryPace, REVOCATIONS_MAX};
 use model::LeaseId;
 use partition::{Store, SystemFailure};
@@ -30,6 +31,8 @@ const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// While time stands still for leases the next one comes no nearer, however near it is.
 const LOOK_IN_OUTAGE_AFTER: Duration = Duration::from_millis(100);
+/// How often it is looked whether leases may expire again, while the alarm CORRUPT forbids every change.
+const LOOK_IN_ALARM_AFTER: Duration = Duration::from_millis(500);
 
 /// How a revocation went.
 enum End {
@@ -128,6 +131,9 @@ impl Driver {
     /// Begins to revoke what is due, as far as the pace permits. Returns when the next lease is due at the earliest; none while
     /// there is no room for it.
     fn expire(&mut self) -> Option<Duration> {
+        if self.store.system.is_raised(Alarm::Corrupt) {
+            return Some(self.shared.clock.now() + LOOK_IN_ALARM_AFTER);
+        }
         let now = self.shared.now();
         let (due, next) = {
             let mut book = self.shared.book.lock();
@@ -234,6 +240,9 @@ async fn revoke(store: &Store, lease: LeaseId, turns: Option<(Arc<Semaphore>, u3
     }
     loop {
         let _turn = OptionFuture::from(turns.as_ref().map(|(turns, keys)| turns.acquire_many(*keys))).await;
+        if store.system.is_raised(Alarm::Corrupt) {
+            return End::Begun(EtcdError::Corrupt.into());
+        }
         match store.keys.delete_attached(lease, KEYS_PER_STEP).await {
             Ok(detached) if detached.left == 0 => break,
             // Nothing can be attached any more, so that the steps come to an end.

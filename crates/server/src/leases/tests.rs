@@ -5,6 +5,8 @@ use engine::MemoryEngine;
 use engine::fault::FaultEngine;
 use futures_util::FutureExt;
 use layout::KeySpace;
+use layout::system::Alarm;
+use model::{Key, Op, PutLease, PutOp, PutValue, Txn};
 use partition::{LeaderLease, Settings, World};
 use prometheus_client::registry::Registry;
 
@@ -66,7 +68,7 @@ async fn a_lease_has_after_an_outage_what_it_had_when_the_leaders_own_ran_out() 
     let left_after = async |time: Duration| {
         clock.advance(time);
         // Its record comes behind the heartbeat that is due.
-        store.system.raise(layout::system::Alarm::NoSpace).await.unwrap();
+        store.system.raise(Alarm::NoSpace).await.unwrap();
         leases.remaining(lease).await.unwrap().map(|time| time.left)
     };
     assert_eq!(left_after(secs(60)).await, Some(secs(8)));
@@ -90,4 +92,28 @@ async fn a_renewal_waits_for_the_engines_clock_only_until_another_one_may_lead()
         clock.advance(LEADER_LEASE / 2);
     }
     assert_eq!(renewal.now_or_never().unwrap().unwrap_err().message(), "etcdserver: request timed out");
+}
+
+#[tokio::test]
+async fn no_key_goes_with_its_lease_while_the_store_is_said_to_be_corrupt() {
+    let (clock, lease) = (Arc::new(ManualClock::default()), LeaseId(1));
+    let (store, leases, _tasks) = leader(&clock, engine(&clock, Arc::default())).await;
+    store.system.grant(lease, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
+    let (key, value) = (Key::new("k").unwrap(), PutValue::Set("".into()));
+    let put = PutOp { key, value, lease: PutLease::Set(lease), return_previous: false };
+    store.keys.txn(Txn::only(Op::Put(put))).await.unwrap();
+    let keys_a_minute_later = async || {
+        for _ in 0..6_000 {
+            clock.advance(Duration::from_millis(10));
+            tokio::task::yield_now().await;
+        }
+        store.keys.key_count()
+    };
+    store.system.raise(Alarm::Corrupt).await.unwrap();
+    assert_eq!(keys_a_minute_later().await, 1);
+    // As one that was let in before the alarm.
+    leases.revoke(lease).await.unwrap_err();
+    assert_eq!(keys_a_minute_later().await, 1);
+    store.system.clear(Alarm::Corrupt).await.unwrap();
+    assert_eq!(keys_a_minute_later().await, 0);
 }
