@@ -180,6 +180,8 @@ impl Sequencer {
         // Behind a batch that was stuck there may be thousands, whose clients have tried again long since.
         commands.retain(|command| !command.is_abandoned());
         let Some((mut held, mut commands)) = self.hold_for(commands).await else { return Ok(()) };
+        // And a log may have been held by such a batch.
+        commands.retain(|command| !command.is_abandoned());
         if commands.is_empty() {
             return Ok(());
         }

@@ -404,3 +404,21 @@ async fn who_has_loaded_takes_a_batch_that_begins_below_that_and_ends_above() {
     replica.catch_up(replica.before(&batch)).await.unwrap();
     assert_eq!((replica.apply(batch).await, follower.store.keys.key_count()), (Applied::Done, 3));
 }
+
+#[tokio::test]
+async fn what_was_given_up_while_it_waited_for_the_log_of_a_stuck_partition_is_not_carried_out() {
+    let machine = Machine::start(halves(retentive())).await;
+    let stuck = machine.engine.hold_next_commit();
+    let both = |value| ["b", "z"].map(|key| put_op(key, value, LeaseId::NONE)).to_vec();
+    tokio::join!(machine.put("a", "1"), async {
+        stuck.reached().await;
+        tokio::select! {
+            biased;
+            done = machine.txn(Txn { success: both("given up"), ..Txn::default() }) => panic!("{done:?}"),
+            () = settle() => {}
+        }
+        stuck.release();
+    });
+    settle().await;
+    assert_eq!(machine.store.keys.key_count(), 1);
+}
