@@ -3,6 +3,7 @@
 mod lag;
 mod upstream;
 
+use std::convert::Infallible;
 use std::error::Error as _;
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use base::{Clock, Shutdown};
 use fleet::{LinkSettings, Member};
 use partition::{Applied, Leader, ReadFailure, Replica, Store, Through};
 use prost::Message;
-use proto::peer::FollowResponse;
+use proto::peer::{Batch, FollowResponse};
 use proto::spliced::FollowResponse as Passed;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -92,8 +93,8 @@ pub(crate) struct Following {
     pub(crate) interval: Duration,
     /// How many other members are before this one in the leader's list, itself left out.
     pub(crate) rank: Arc<AtomicU32>,
-    /// Becomes true while this process cannot take what it hears, because it does not get done with something of its own: perhaps it
-    /// alone does not reach the engine.
+    /// Becomes true while this process cannot take what it hears, because it does not get done with something of its own, or cannot
+    /// read what it has missed: perhaps it alone does not reach the engine.
     pub(crate) held_up: watch::Sender<bool>,
 }
 
@@ -106,6 +107,22 @@ impl Following {
             // The owner needs no feeding.
             _ = leading.wait_for(|leads| *leads) => Ok(()),
             lost = self.follow() => Err(lost),
+            never = self.look_up_partitions() => match never {},
+        }
+    }
+
+    /// Looks the partitions up whenever there are said to be more. Events do not wait for that, and a write that goes to the wrong
+    /// server meanwhile is sent away there.
+    async fn look_up_partitions(&self) -> Infallible {
+        loop {
+            let said = self.owners.table();
+            match self.store.keys.look_for_partitions(said.len()).await {
+                Ok(()) => self.owners.other_than(&said).await,
+                Err(error) => {
+                    debug!(%error, "the partitions cannot be looked up");
+                    self.clock.sleep_until(self.clock.now() + self.interval).await;
+                }
+            }
         }
     }
 
@@ -231,9 +248,7 @@ impl Following {
                     // Whoever hears from here had better hear from somebody else.
                     passes_on = None;
                     self.held_up.send_replace(true);
-                    let taken = taking.await;
-                    self.held_up.send_replace(false);
-                    taken
+                    taking.await
                 }
             };
             if let Err(reason) = taken? {
@@ -253,12 +268,8 @@ impl Following {
         // Whoever was sent to another member has gone there already.
         let FollowResponse { batch, compacted, published, owners, follow_instead: _ } = item;
         if let Some(owners) = owners {
-            let count = self.owners.heard(owners.clone());
+            self.owners.heard(owners.clone());
             self.feeds.hand(|| Passed { owners: Some(owners.encode_to_vec().into()), ..Passed::default() });
-            // What goes to the wrong one meanwhile is sent away there.
-            if let Err(error) = self.store.keys.look_for_partitions(count).await {
-                debug!(%error, "the partitions cannot be looked up");
-            }
         }
         if let Some(compacted) = compacted {
             match revision_from_wire(compacted) {
@@ -269,6 +280,22 @@ impl Following {
                 Err(reason) => return Ok(Err(reason)),
             }
         }
+        if published.is_none() && batch.is_none() {
+            return Ok(Ok(()));
+        }
+        let shown = self.show(replica, published, batch).await?;
+        // It stays so from stream to stream, each of which says how far things are published.
+        self.held_up.send_if_modified(|was| std::mem::replace(was, shown.is_err()) != shown.is_err());
+        Ok(shown)
+    }
+
+    /// Brings the replica through `published`, and then through `batch`; the inner error says why it does not get there.
+    async fn show(
+        &self,
+        replica: &Replica,
+        published: Option<i64>,
+        batch: Option<Batch>,
+    ) -> Result<Result<(), String>, Lost> {
         if let Some(published) = published {
             let through = match revision_from_wire(published) {
                 Ok(published) => {

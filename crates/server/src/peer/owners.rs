@@ -103,8 +103,8 @@ impl Owners {
         self.table.send_replace(table);
     }
 
-    /// Takes note of what the leader says. Answers how many partitions there are.
-    pub(crate) fn heard(&self, wire::Owners { owners, partitions }: wire::Owners) -> usize {
+    /// Takes note of what the leader says.
+    pub(crate) fn heard(&self, wire::Owners { owners, partitions }: wire::Owners) {
         let mut said: BTreeMap<usize, Member> = BTreeMap::new();
         for wire::Owner { partition, member } in owners {
             said.insert(PartitionId(partition).place(), member_from_wire(member.unwrap_or_default()));
@@ -113,7 +113,6 @@ impl Owners {
         let owned = said.keys().next_back().map_or(0, |last| last + 1);
         let count = owned.max(partitions as usize).min(PARTITIONS_MAX);
         self.set((0..count).map(|place| said.remove(&place)).collect());
-        count
     }
 
     /// Completes when something else is known than `known`, or the same was said again. Cancel-safe.

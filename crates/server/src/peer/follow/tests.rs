@@ -227,16 +227,20 @@ async fn patience(following: &Following, clock: &ManualClock) -> Duration {
     clock.now() - begun
 }
 
-#[tokio::test]
-async fn what_was_loaded_is_not_passed_on_before_it_is_published() {
-    let memory = Arc::new(MemoryEngine::new());
+async fn leader_on(memory: Arc<MemoryEngine>) -> Store {
     let world = World {
-        engine: memory.clone(),
+        engine: memory,
         clock: Arc::new(ManualClock::default()),
         random: Arc::new(SeededRandom::new(1)),
         supervisor: Supervisor::new(Shutdown::new()),
     };
-    let leader = Store::open(world, Settings::new(KeySpace::new("").unwrap())).await.unwrap();
+    Store::open(world, Settings::new(KeySpace::new("").unwrap())).await.unwrap()
+}
+
+#[tokio::test]
+async fn what_was_loaded_is_not_passed_on_before_it_is_published() {
+    let memory = Arc::new(MemoryEngine::new());
+    let leader = leader_on(memory.clone()).await;
     let (key, value, lease) =
         (Key::new("k").unwrap(), PutValue::Set("".into()), PutLease::Set(LeaseId::NONE));
     let put = Txn::only(Op::Put(PutOp { key, value, lease, return_previous: false }));
@@ -372,6 +376,47 @@ async fn who_cannot_show_what_it_hears_is_without_a_leader_after_a_while() {
         lost = following.follow() => panic!("{lost}"),
         () = standing.look_for_silence(Duration::from_secs(2), following.held_up.subscribe(), sender) => panic!(),
         () = test => {}
+    }
+}
+
+/// What each stream begins with.
+fn owners_of(partitions: u32) -> FollowResponse {
+    FollowResponse { owners: Some(wire::Owners { owners: Vec::new(), partitions }), ..Default::default() }
+}
+
+#[tokio::test]
+async fn who_fails_to_read_what_it_has_missed_is_held_up_from_stream_to_stream() {
+    let all = Follows::new(Revision::FIRST).await;
+    let is_held_up_after = async |item| {
+        let _ = all.following.take(&all.following.store.replica(), item).await.unwrap();
+        *all.following.held_up.borrow()
+    };
+    let published = || FollowResponse { published: Some(5), ..Default::default() };
+    all.engine.script_reads([ReadFault::Unavailable]);
+    assert!(is_held_up_after(published()).await);
+    assert!(is_held_up_after(owners_of(1)).await);
+    assert!(!is_held_up_after(published()).await);
+}
+
+#[tokio::test]
+async fn after_a_split_no_event_waits_for_the_engine_and_the_partitions_are_looked_up_until_it_answers() {
+    let memory = Arc::new(MemoryEngine::new());
+    let leader = leader_on(memory.clone()).await;
+    let Follows { following, clock, engine, _leader, _candidate, .. } =
+        Follows::loaded_from(memory, Revision::FIRST).await;
+    leader.keys.split(Key::new("m").unwrap()).await.unwrap();
+    engine.script_reads([ReadFault::Delay(Duration::from_secs(40)), ReadFault::Unavailable]);
+    assert!(following.take(&following.store.replica(), owners_of(2)).now_or_never().is_some());
+    let known = async {
+        while following.store.keys.partition_count() < 2 {
+            clock.advance(STEP);
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        never = following.look_up_partitions() => match never {},
+        () = known => {}
     }
 }
 
