@@ -244,7 +244,7 @@ func splitAndMove(r *run) {
 	r.insist("move", strconv.Itoa(1+r.random.Intn(r.fleet.partitions)), name)
 }
 
-// insist runs `orlop partition` until it is done. It may fail only as it does while the leader changes.
+// insist runs `orlop partition` until it is done. It may fail only as it does while the leader changes, or an owner meets a fault.
 func (r *run) insist(arguments ...string) {
 	r.Helper()
 	arguments = append([]string{"partition"}, append(arguments, "--endpoints", strings.Join(r.fleet.Endpoints(), ","))...)
@@ -256,7 +256,7 @@ func (r *run) insist(arguments ...string) {
 			return true
 		case strings.Contains(said, "whether it was done all the same"):
 			mayBeDone = true
-		case !strings.Contains(said, "no server that can own partitions is called"):
+		case !strings.Contains(said, "no server that can own partitions is called") && !strings.Contains(said, "could not take the partition"):
 			r.Fatalf("%s: %s", command, said)
 		}
 		r.Logf("%s: %s", command, done.Output())

@@ -154,6 +154,23 @@ mod fleet {
         owners.into_iter().map(|(_, owner)| owner).collect()
     }
 
+    /// Nobody writes to it while it is being tried.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_partition_is_given_only_once_to_a_server_that_cannot_take_it() {
+        let cluster = Cluster::with_faults();
+        let region = cluster.region_of_keys();
+        let [leader] = members_with(&cluster, ["a"], &[PATIENT, "--initial-partition-splits=/d"]).await;
+        for id in ["1", "2"] {
+            succeeded(&partition(&leader.address, &["move", id, "a"]));
+        }
+        let cut_off = Member::start_with(&cluster.second_entrance(), "b", &[PATIENT]);
+        cut_off.ready().await;
+        cluster.admin(&format!("/cut?region={region}"));
+        let refused = failed(&partition(&leader.address, &["move", "1", "b"]));
+        assert!(refused.contains("b could not take the partition"), "{refused}");
+        put(&leader.connect().await, "/a", "1").await.unwrap();
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn a_store_founded_whole_is_split_spread_and_moved_and_no_write_fails() {
         let cluster = Cluster::start();

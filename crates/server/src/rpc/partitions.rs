@@ -77,6 +77,8 @@ impl PartitionsService {
         }
         assignments.keep(place);
         let late = clock.now() + MOVE_TIME_MAX;
+        let failures = || owner.map(|owner| assignments.failures(owner));
+        let failures_before = failures();
         loop {
             let is_there = match owner {
                 None => assignments.is_here(place),
@@ -92,7 +94,15 @@ impl PartitionsService {
                 let text = format!("{server} has not taken the partition within {MOVE_TIME_MAX:?}");
                 return Err(Status::unavailable(text));
             }
-            assignments.assign(place, owner);
+            // Not once more: nobody writes to the partition while it is tried.
+            if failures() <= failures_before {
+                assignments.assign(place, owner);
+            } else if assignments.is_here(place) {
+                self.0.confirm().await?;
+                return Err(Status::failed_precondition(format!(
+                    "{server} could not take the partition, which the leader has now: the log of {server} says why"
+                )));
+            }
             clock.sleep_until(clock.now() + LOOK_EVERY).await;
         }
     }
