@@ -2,7 +2,7 @@
 //! times, and nobody reads or writes while it is evaluated.
 //!
 //! Each range is counted when its turn comes, on the index as it is then. What only a walk shows (long keys, deleted ones) counts against
-//! the ranges behind it: so a budget is overdrawn by one walk at most, and a transaction is not refused for its only walk.
+//! the ranges behind it: so a budget is overdrawn by one walk at most, and a transaction that is evaluated once is not refused for its only walk.
 
 use std::ops::ControlFlow;
 
