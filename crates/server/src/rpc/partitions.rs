@@ -77,8 +77,8 @@ impl PartitionsService {
         }
         assignments.keep(place);
         let late = clock.now() + MOVE_TIME_MAX;
-        let failures = || owner.map(|owner| assignments.failures(owner));
-        let failures_before = failures();
+        // From when it is given: until then it is fetched from whoever has it.
+        let mut failures_before = None;
         loop {
             let is_there = match owner {
                 None => assignments.is_here(place),
@@ -95,8 +95,11 @@ impl PartitionsService {
                 return Err(Status::unavailable(text));
             }
             // Not once more: nobody writes to the partition while it is tried.
-            if failures() <= failures_before {
-                assignments.assign(place, owner);
+            let failures = owner.map_or(0, |owner| assignments.failures(owner));
+            if failures_before.is_none_or(|before| failures <= before) {
+                if assignments.assign(place, owner) {
+                    failures_before.get_or_insert(failures);
+                }
             } else if assignments.is_here(place) {
                 self.0.confirm().await?;
                 return Err(Status::failed_precondition(format!(
