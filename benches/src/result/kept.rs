@@ -194,6 +194,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
         ("sizes", run.by_size()),
         ("every", kept("every").of_every_store()),
+        ("expiry", kept("expiry").of_every_store()),
     ];
     let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench prints it: medians, with the least and the most.\n";
     have([
