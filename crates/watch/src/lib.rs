@@ -15,6 +15,7 @@ mod groups;
 mod history;
 mod hub;
 mod lag;
+mod queue;
 mod ranges;
 mod session;
 mod watcher;

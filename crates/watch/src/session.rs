@@ -1,4 +1,4 @@
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::vec;
@@ -12,6 +12,7 @@ use thiserror::Error;
 use crate::groups::Place;
 use crate::history::{History, HistoryError, HistoryPage};
 use crate::hub::{Hub, Joining, Member, Signal};
+use crate::queue::Queue;
 use crate::watcher::{Request, WatchId};
 
 /// A response ends at the first revision that brings its events, with what they replaced, to this many bytes: large
@@ -34,11 +35,13 @@ pub struct Session {
     watchers: HashMap<WatchId, Watcher>,
     next_id: i64,
     /// Watchers that were handed something.
-    ready: VecDeque<WatchId>,
+    ready: Queue,
     /// Watchers that read history, in turn.
-    behind: VecDeque<WatchId>,
+    behind: Queue,
     /// Watchers whose turn it is to say how far they are.
-    due: VecDeque<WatchId>,
+    due: BTreeSet<WatchId>,
+    /// The revisions that watchers were told to start at.
+    starts: BTreeSet<(Revision, WatchId)>,
     /// The client asked how far all of them are.
     progress_wanted: bool,
     /// What is being read; it survives when the future of `next` is dropped: a client that asks for progress more often than
@@ -216,9 +219,10 @@ impl Session {
             signal,
             watchers: HashMap::default(),
             next_id: 0,
-            ready: VecDeque::new(),
-            behind: VecDeque::new(),
-            due: VecDeque::new(),
+            ready: Queue::default(),
+            behind: Queue::default(),
+            due: BTreeSet::new(),
+            starts: BTreeSet::new(),
             progress_wanted: false,
             reading: None,
             staged: None,
@@ -272,6 +276,7 @@ impl Session {
         }
         let began_compacted =
             request.start.filter(|_| request.previous && request.start == self.history.compacted());
+        self.starts.extend(request.start.map(|start| (start, id)));
         self.watchers.insert(id, Watcher { request, phase, told: false, began_compacted });
         Ok(Watched { id, revision })
     }
@@ -280,8 +285,11 @@ impl Session {
     pub fn cancel(&mut self, id: WatchId) -> bool {
         let Some(watcher) = self.watchers.remove(&id) else { return false };
         self.leave(id, &watcher);
-        for queue in [&mut self.ready, &mut self.behind, &mut self.due] {
-            queue.retain(|&other| other != id);
+        self.ready.remove(id);
+        self.behind.remove(id);
+        self.due.remove(&id);
+        if let Some(start) = watcher.request.start {
+            self.starts.remove(&(start, id));
         }
         if self.staged.as_ref().is_some_and(|staged| staged.id == id) {
             self.staged = None;
@@ -303,12 +311,10 @@ impl Session {
         self.due.clear();
         for (&id, watcher) in &mut self.watchers {
             if watcher.request.progress && !watcher.told {
-                self.due.push_back(id);
+                self.due.insert(id);
             }
             watcher.told = false;
         }
-        // The map has no order, and what a stream says must not depend on chance.
-        self.due.make_contiguous().sort_unstable();
     }
 
     /// What to send next; waits until there is something.
@@ -460,7 +466,7 @@ impl Session {
 
     /// Reads the next part of history for the watcher whose turn it is.
     async fn stage_history(&mut self) -> Result<Option<Update>, HistoryError> {
-        let Some(&id) = self.behind.front() else { return Ok(None) };
+        let Some(id) = self.behind.front() else { return Ok(None) };
         let Some(Watcher { request, phase: Phase::Behind { next }, .. }) = self.watchers.get(&id) else {
             self.behind.pop_front();
             return Ok(None);
@@ -563,7 +569,7 @@ impl Session {
             self.progress_wanted = false;
             return Some(Update::Progress { id: None, revision: position });
         }
-        while let Some(id) = self.due.pop_front() {
+        while let Some(id) = self.due.pop_first() {
             if self.watchers.get(&id).is_some_and(|watcher| watcher.reaches(position)) {
                 return Some(Update::Progress { id: Some(id), revision: position });
             }
@@ -572,7 +578,7 @@ impl Session {
     }
 
     fn all_reach(&self, position: Revision) -> bool {
-        self.watchers.values().all(|watcher| watcher.reaches(position))
+        self.starts.last().is_none_or(|(start, _)| *start <= position)
     }
 }
 

@@ -769,3 +769,36 @@ fn a_watcher_that_falls_back_to_history_is_as_far_behind_as_before() {
     stuck.cancel(watched.id);
     assert_eq!(of(&store), None);
 }
+
+/// As many as a connection may have. What looks at all of them for each one takes minutes.
+const CROWD: usize = 100_000;
+
+#[test]
+fn a_compaction_ends_a_crowd_of_watchers_in_their_order() {
+    let mut store = Store::new();
+    store.put("a");
+    store.put("a");
+    let mut session = store.session();
+    let ids: Vec<_> = (0..CROWD).map(|_| session.watch(request("a", "b", Some(2))).unwrap().id).collect();
+    store.compact(store.revision);
+    for WatchId(id) in ids {
+        assert_eq!(line(poll(&mut session)), format!("compacted {id} 3"));
+    }
+    assert_eq!((session.len(), session.behind_count()), (0, 0));
+}
+
+#[test]
+fn a_crowd_says_how_far_it_is_while_its_stream_waits_for_one_that_starts_in_the_future() {
+    let mut session = Store::new().session();
+    let asking = || Request { progress: true, ..request("a", "b", None) };
+    let ids: Vec<_> = (0..CROWD).map(|_| session.watch(asking()).unwrap().id).collect();
+    let late = session.watch(request("a", "b", Some(9))).unwrap().id;
+    session.request_progress();
+    session.tick();
+    for WatchId(id) in ids {
+        assert_eq!(line(poll(&mut session)), format!("progress {id} 1"));
+    }
+    assert_eq!(line(poll(&mut session)), "-");
+    session.cancel(late);
+    assert_eq!(line(poll(&mut session)), "progress -1 1");
+}
