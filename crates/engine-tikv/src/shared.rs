@@ -7,7 +7,7 @@ use tokio::sync::Semaphore;
 
 use crate::client::Client;
 use crate::config::Config;
-use crate::error::{is_not_connected, text};
+use crate::error::{busy, is_not_connected, text};
 use crate::limits::{READ_TIME_MAX, RENEW_AGAIN_AFTER, SLOW_SCANS_MAX};
 use crate::pd::Pd;
 use crate::portion::Portion;
@@ -88,9 +88,23 @@ impl Shared {
     pub(crate) async fn heed(&self, tries: &mut Tries<'_>, error: &Error) {
         tries.heed(error);
         if is_not_connected(error) {
-            let since = self.config.clock.now().saturating_sub(RENEW_AGAIN_AFTER);
-            let _ = tries.run(self.client.renew(&self.config, since)).await;
+            self.forget_leaders(tries).await;
         }
+    }
+
+    /// As [`Shared::heed`], for a read. `tikv-client` also keeps a leader that is busy, which refuses before it looks whether it
+    /// still leads; and PD moves regions away from such a store. Not early in a read: most are busy for a moment.
+    pub(crate) async fn heed_reading(&self, tries: &mut Tries<'_>, error: &Error) {
+        self.heed(tries, error).await;
+        if busy(error).is_some() && self.config.clock.now() >= tries.begun() + RENEW_AGAIN_AFTER {
+            self.forget_leaders(tries).await;
+        }
+    }
+
+    /// Makes a new client, unless that was done lately.
+    async fn forget_leaders(&self, tries: &Tries<'_>) {
+        let since = self.config.clock.now().saturating_sub(RENEW_AGAIN_AFTER);
+        let _ = tries.run(self.client.renew(&self.config, since)).await;
     }
 
     /// One try, begun at `since`, took too long: it may be one that connects with a store, or asks a PD, that is not there any more.

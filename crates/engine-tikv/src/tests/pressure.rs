@@ -1,6 +1,7 @@
 //! What gets through to a TiKV that is busy, or short of space (ADR 0031).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine::{Batch, BatchClass, CommitError, Engine};
 
@@ -86,4 +87,21 @@ async fn a_store_that_has_no_space_for_a_rollback_is_not_waited_for_once_more() 
     let answer = engine.commit(batch_of(&slot, &[])).await;
     assert!(matches!(answer, Err(CommitError::NoSpace(_))), "{answer:?}");
     assert_eq!(cluster.calls("KvBatchRollback").await, 2, "one for each of two transactions");
+}
+
+/// A busy store does not say that its region has moved: only who asks PD again gets away from it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_a_store_stays_too_busy_for_looks_for_the_leader_again_before_it_fails() {
+    let cluster = Cluster::with_faults();
+    let (key, engine) = (cluster.key("absent"), cluster.connect().await);
+    let (snapshot, client) = (engine.snapshot().await.unwrap(), &engine.shared().client);
+    let made_at = client.made_at();
+    cluster.inject("KvGet", "busy", &key, 1_000_000).await;
+    let mut read = snapshot.get(&key);
+    while client.made_at() == made_at {
+        let ended = tokio::time::timeout(Duration::from_millis(1), &mut read).await;
+        assert!(ended.is_err(), "{ended:?}");
+    }
+    cluster.admin("/clear").await;
+    assert_eq!(read.await.unwrap(), None);
 }
