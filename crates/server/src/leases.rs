@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::{Clock, Failure, Shutdown, before};
 use layout::log::SystemChange;
-use layout::system::LeaseRecord;
+use layout::system::{Alarm, LeaseRecord};
 use lease::{LeaseState, LeaseTable, Renewal, TimeLeft};
 use model::{LeaseId, LeaseTtl};
 use parking_lot::Mutex;
@@ -132,6 +132,10 @@ impl Leases {
             self.shared.metrics.leases.renewed.inc_by(ttls.iter().flatten().count() as u64);
             return Ok(ttls);
         };
+        // It will not vanish, and the other leases of its client would run out behind it.
+        if self.system.is_raised(Alarm::Corrupt) {
+            return Err(EtcdError::Corrupt.into());
+        }
         self.shared.woken.notify_one();
         tokio::select! {
             biased;

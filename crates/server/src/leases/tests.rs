@@ -117,3 +117,17 @@ async fn no_key_goes_with_its_lease_while_the_store_is_said_to_be_corrupt() {
     store.system.clear(Alarm::Corrupt).await.unwrap();
     assert_eq!(keys_a_minute_later().await, 0);
 }
+
+#[tokio::test]
+async fn a_renewal_does_not_wait_for_an_end_that_an_alarm_forbids() {
+    let (clock, lease) = (Arc::new(ManualClock::default()), LeaseId(1));
+    let (store, leases, _tasks) = leader(&clock, engine(&clock, Arc::default())).await;
+    store.system.grant(lease, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
+    store.system.raise(Alarm::Corrupt).await.unwrap();
+    for _ in 0..500 {
+        clock.advance(Duration::from_millis(10));
+        tokio::task::yield_now().await;
+    }
+    let refused = leases.renew(&[lease], Duration::ZERO).await.unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: corrupt cluster");
+}
