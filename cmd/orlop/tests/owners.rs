@@ -579,6 +579,20 @@ async fn whom_the_leader_does_not_reach_owns_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_partition_is_moved_to_whom_the_leader_does_not_reach() {
+    let cluster = Cluster::start();
+    let [leader] = members_with(&cluster, ["a"], &[SPLITS, PATIENT]).await;
+    let nowhere = free_address();
+    let advertised = format!("--advertise-peer-urls=http://{nowhere}");
+    let other = Member::start_with(&cluster, "b", &[SPLITS, PATIENT, &advertised]);
+    other.ready().await;
+    let endpoints = format!("--endpoints=http://{}", leader.address);
+    let refused = failed(&output(&["partition", "move", "1", "b", &endpoints], &[]));
+    assert!(refused.contains(&format!("the leader does not reach http://{nowhere}")), "{refused}");
+    assert_eq!(owned(&leader), 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_wants_a_leader_ends_where_none_is_reached() {
     let cluster = Cluster::start();
     let (_leader, proxy) = start_behind_proxy(&cluster, "a").await;

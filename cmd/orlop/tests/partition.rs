@@ -167,7 +167,7 @@ mod fleet {
         cut_off.ready().await;
         cluster.admin(&format!("/cut?region={region}"));
         let refused = failed(&partition(&leader.address, &["move", "1", "b"]));
-        assert!(refused.contains("b could not take the partition"), "{refused}");
+        assert!(refused.contains("b could not take the partition, which the leader has now"), "{refused}");
         put(&leader.connect().await, "/a", "1").await.unwrap();
     }
 

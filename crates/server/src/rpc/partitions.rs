@@ -11,14 +11,15 @@ use proto::operator::partitions_server::Partitions;
 use proto::operator::{
     ListRequest, ListResponse, MoveRequest, MoveResponse, Partition, SplitRequest, SplitResponse,
 };
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 use tracing::info;
 
 use crate::backend::Backend;
+use crate::peer::Peers;
 
 /// A partition that is moved has to be at its new owner within this time: twice what a change of hands may take.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(12);
-/// A server that the leader does not know as one that can own partitions is waited for so long: a new leader knows nobody at first.
+/// A server that the leader does not know as one that can own partitions, or does not reach, is waited for so long: a new leader knows nobody at first.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often it is looked whether it is there.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -70,11 +71,13 @@ impl PartitionsService {
         let (assignments, clock) = (self.0.store.assignments(), &self.0.clock);
         let owner = match server == self.0.config.name {
             true => None,
-            false => Some(self.awaited_member(server).await?),
+            false => Some(self.awaited_member(server).await),
         };
+        // Said first: meanwhile the leader connects with nobody who is new.
         if assignments.is_engine_full() {
             return Err(Status::resource_exhausted("TiKV is full, and nothing is moved until it has space"));
         }
+        let owner = owner.transpose()?;
         assignments.keep(place);
         let late = clock.now() + MOVE_TIME_MAX;
         // From when it is given: until then it is fetched from whoever has it.
@@ -112,12 +115,15 @@ impl PartitionsService {
 
     /// The server of this name, if it can own partitions within [`JOIN_TIME_MAX`].
     async fn awaited_member(&self, name: &str) -> Result<Incarnation, Status> {
+        let peers = self.0.peers.as_ref().ok_or_else(|| nobody_called(name))?;
+        if let Some(reason) = peers.why_no_owners() {
+            return Err(Status::failed_precondition(reason));
+        }
         let clock = &self.0.clock;
         let late = clock.now() + JOIN_TIME_MAX;
         loop {
-            let member = self.member(name);
-            let is_unknown = member.as_ref().is_err_and(|status| status.code() == Code::NotFound);
-            if !is_unknown || self.0.peers.is_none() {
+            let member = self.member(peers, name);
+            if member.is_ok() {
                 return member;
             }
             if clock.now() >= late {
@@ -128,23 +134,27 @@ impl PartitionsService {
     }
 
     /// The server of this name, if it can own partitions now.
-    fn member(&self, name: &str) -> Result<Incarnation, Status> {
-        let nobody = || {
-            // It comes back in a header, which has to be short.
-            let name: String = name.chars().take(NAME_SHOWN_CHARACTERS).collect();
-            Status::not_found(format!("no server that can own partitions is called {name:?}"))
-        };
-        let peers = self.0.peers.as_ref().ok_or_else(nobody)?;
-        if let Some(reason) = peers.why_no_owners() {
-            return Err(Status::failed_precondition(reason));
-        }
-        let live = peers.live(self.0.clock.now());
+    fn member(&self, peers: &Peers, name: &str) -> Result<Incarnation, Status> {
         let can_own = self.0.store.assignments().members();
-        let named = can_own
-            .into_iter()
-            .find(|member| live.iter().any(|listed| listed.name == name && listed.incarnation == member.0));
-        named.ok_or_else(nobody)
+        let mut live = peers.live(self.0.clock.now()).into_iter();
+        let named =
+            live.find(|member| member.name == name && can_own.contains(&Incarnation(member.incarnation)));
+        let member = named.ok_or_else(|| nobody_called(name))?;
+        // Nobody could pass a write on to it, until the partition is taken back.
+        if !peers.owners.is_reached(member.incarnation) {
+            return Err(Status::failed_precondition(format!(
+                "{name} could not take the partition, which stays where it is: the leader does not reach {}, its --advertise-peer-urls",
+                member.peer_urls.join(",")
+            )));
+        }
+        Ok(Incarnation(member.incarnation))
     }
+}
+
+fn nobody_called(name: &str) -> Status {
+    // It comes back in a header, which has to be short.
+    let name: String = name.chars().take(NAME_SHOWN_CHARACTERS).collect();
+    Status::not_found(format!("no server that can own partitions is called {name:?}"))
 }
 
 /// A split that has failed, for who asked.
