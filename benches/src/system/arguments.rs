@@ -1,6 +1,6 @@
 //! How each system is started.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
 use super::{Running, System, server_name};
@@ -106,6 +106,25 @@ fn splits(partitions: u64) -> String {
     begins.collect::<Vec<_>>().join(",")
 }
 
+/// Its port is left in TIME_WAIT: for a minute Linux gives it to nobody who asks for any port, and a server that names it can listen there.
 fn free_address() -> Result<String, Error> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    let _client = TcpStream::connect(address)?;
+    // The end that closes first is the one that waits.
+    drop(listener.accept()?);
+    Ok(address.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_not_given_again_before_its_server_listens() {
+        // Of so many that are drawn from some thousand ports, several would be the same.
+        let addresses: Vec<_> = (0..500).map(|_| free_address().unwrap()).collect();
+        let listeners: Result<Vec<_>, _> = addresses.iter().map(TcpListener::bind).collect();
+        listeners.unwrap();
+    }
 }
