@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
 use base::Clock;
@@ -18,8 +19,6 @@ pub(crate) struct Cost {
     pub(crate) rss_bytes: u64,
     /// Of that, what is mapped from files. Who reads them instead has the same in the system's cache, where it does not count.
     pub(crate) mapped_bytes: u64,
-    /// The most resident memory since [`forget_peak`], in bytes.
-    pub(crate) rss_peak_bytes: u64,
     /// Bytes that it caused to be written to storage.
     pub(crate) written_bytes: u64,
 }
@@ -28,12 +27,6 @@ impl Cost {
     /// Resident memory that is not mapped from files, in bytes.
     pub(crate) fn own_bytes(&self) -> u64 {
         self.rss_bytes.saturating_sub(self.mapped_bytes)
-    }
-
-    /// The most resident memory beyond what there was `before`, without files that were mapped since.
-    pub(crate) fn extra_bytes(&self, before: &Cost) -> u64 {
-        let mapped_since = self.mapped_bytes.saturating_sub(before.mapped_bytes);
-        self.rss_peak_bytes.saturating_sub(before.rss_bytes + mapped_since)
     }
 }
 
@@ -52,7 +45,6 @@ pub(crate) fn of(pid: u32) -> io::Result<Cost> {
         cpu: Duration::from_millis(ticks * 1000 / TICKS_PER_SEC),
         rss_bytes: labelled(&status, "VmRSS:") * 1024,
         mapped_bytes: labelled(&status, "RssFile:") * 1024,
-        rss_peak_bytes: labelled(&status, "VmHWM:") * 1024,
         written_bytes: labelled(&io, "write_bytes:"),
     })
 }
@@ -65,7 +57,6 @@ pub(crate) fn of_all(pids: &[u32]) -> io::Result<Cost> {
         all.cpu += one.cpu;
         all.rss_bytes += one.rss_bytes;
         all.mapped_bytes += one.mapped_bytes;
-        all.rss_peak_bytes += one.rss_peak_bytes;
         all.written_bytes += one.written_bytes;
     }
     Ok(all)
@@ -98,11 +89,23 @@ pub(crate) async fn until_at_rest(
     Ok(())
 }
 
-/// Lets the peak of resident memory begin anew. Where that is not allowed, the peak since the start stays.
-pub(crate) fn forget_peak(pids: &[u32]) {
-    for pid in pids {
-        // The kernel's number for "reset VmHWM".
-        let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
+/// Allocators keep what was freed for longer than this.
+const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+
+/// What `work` gives, and the most that a `sample` was meanwhile. Linux's own peak of resident memory counts mapped files: when etcd
+/// maps its file anew, that hides as much of its heap.
+pub(crate) async fn with_peak<T>(
+    clock: &dyn Clock,
+    sample: impl Fn() -> u64,
+    work: impl Future<Output = T>,
+) -> (T, u64) {
+    let (mut work, mut peak) = (pin!(work), 0);
+    loop {
+        let done = base::before(clock, clock.now() + SAMPLE_EVERY, &mut work).await;
+        peak = peak.max(sample());
+        if let Some(done) = done {
+            return (done, peak);
+        }
     }
 }
 
@@ -139,7 +142,6 @@ fn number(field: Option<&&str>) -> u64 {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::pin::pin;
 
     use base::ManualClock;
     use futures_util::FutureExt;
@@ -164,17 +166,23 @@ mod tests {
     #[test]
     fn a_process_has_a_cost_and_one_that_is_gone_has_none() {
         let own = of(std::process::id()).unwrap();
-        assert!(own.rss_bytes > 0 && own.rss_peak_bytes >= own.rss_bytes);
+        assert!(0 < own.own_bytes() && own.own_bytes() < own.rss_bytes);
         let twice = of_all(&[std::process::id(), std::process::id()]).unwrap();
         assert!(twice.rss_bytes > own.rss_bytes);
         assert!(of(u32::MAX).is_err());
     }
 
     #[test]
-    fn a_file_that_is_mapped_meanwhile_is_no_extra_memory() {
-        let before = Cost { rss_bytes: 100, mapped_bytes: 10, ..Cost::default() };
-        let after = Cost { rss_bytes: 600, mapped_bytes: 510, rss_peak_bytes: 630, ..Cost::default() };
-        assert_eq!((after.extra_bytes(&before), after.own_bytes()), (30, 90));
+    fn a_peak_counts_though_it_is_over_before_the_work() {
+        let (clock, bytes) = (ManualClock::default(), Cell::new(0));
+        let mut working =
+            pin!(with_peak(&clock, || bytes.get(), clock.sleep_until(clock.now() + 3 * SAMPLE_EVERY)));
+        for now in [10, 30, 20] {
+            assert_eq!(working.as_mut().now_or_never(), None);
+            bytes.set(now);
+            clock.advance(SAMPLE_EVERY);
+        }
+        assert_eq!(working.now_or_never(), Some(((), 30)));
     }
 
     #[test]

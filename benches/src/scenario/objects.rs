@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use proto::etcdserverpb::{RangeResponse, TxnResponse};
+use proto::mvccpb::KeyValue;
 
 use super::{Scenario, Stage};
 use crate::connection::Error;
@@ -51,6 +52,11 @@ impl Objects {
 
     pub(super) fn len(&self) -> u64 {
         self.revisions.borrow().len() as u64
+    }
+
+    /// Whether an answer has one of them with all of its value.
+    pub(super) fn is_whole(&self, object: Option<&KeyValue>) -> bool {
+        object.is_some_and(|object| object.value.len() == self.value.len())
     }
 
     /// How many updates of them were answered.
@@ -136,9 +142,9 @@ impl Objects {
         let request = requests::get(self.key(number));
         let connection = turn.link.connection(turn.client)?;
         let answer: RangeResponse = connection.call(&turn.link.range, &request).await?;
-        match answer.kvs.first() {
-            Some(kv) if kv.value.len() == self.value.len() => Ok(()),
-            _ => Err("an object that was written cannot be read".into()),
+        match self.is_whole(answer.kvs.first()) {
+            true => Ok(()),
+            false => Err("an object that was written cannot be read".into()),
         }
     }
 }
@@ -211,7 +217,7 @@ pub(super) fn reading(
 }
 
 /// A prime, so that all numbers have their turn; and far from every round number, or what is left of it would be a short step.
-const STRIDE: u64 = 2_654_435_761;
+pub(super) const STRIDE: u64 = 2_654_435_761;
 
 /// Clients that delete objects, each its own, until none is left.
 pub(super) fn deleting(

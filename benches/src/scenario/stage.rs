@@ -109,14 +109,16 @@ impl<'s> Stage<'s> {
         row: &str,
         work: impl Future<Output = Result<Driven, Error>>,
     ) -> Result<Option<Driven>, Error> {
-        cost::forget_peak(&self.running.pids());
         let own_pid = std::process::id();
         let (server, store, own) = (self.running.cost()?, self.running.store_cost()?, cost::of(own_pid)?);
         let (each, written) = (self.running.costs()?, self.written()?);
         let profiles = self.profiles.as_deref().filter(|_| self.wants(row));
         let profile = profiles.map(|dir| Profile::begin(dir, row, &self.running.pids())).transpose()?;
         let limit = self.scale.row_time_max.max(self.scale.phase * 2);
-        let driven = match tokio::time::timeout(limit, work).await {
+        // A server that has gone fails the row below.
+        let resident = || self.running.cost().ok().flatten().map_or(0, |cost| cost.own_bytes());
+        let (done, peak) = cost::with_peak(&SystemClock, resident, tokio::time::timeout(limit, work)).await;
+        let driven = match done {
             Ok(Ok(driven)) => driven,
             Err(_) => {
                 self.note(row, &format!("not done in {} s", limit.as_secs()));
@@ -158,7 +160,7 @@ impl<'s> Stage<'s> {
                 store_cpu_us: store.zip(store_now).map(|(from, to)| per_op(&from, &to)),
                 generator_cpu_us: per_op(&own, &own_now),
                 rss_mib: server_now.map(|cost| cost.rss_bytes as f64 / MIB),
-                rss_extra_mib: servers.map(|(from, to)| to.extra_bytes(&from) as f64 / MIB),
+                rss_extra_mib: server.map(|from| peak.saturating_sub(from.own_bytes()) as f64 / MIB),
                 written_bytes: servers.map(|(from, to)| {
                     to.written_bytes.saturating_sub(from.written_bytes) as f64 / driven.ops.max(1) as f64
                 }),
@@ -211,7 +213,7 @@ impl<'s> Stage<'s> {
         Ok(took)
     }
 
-    /// What was measured, and what was not, with the reason that ended the scenario for the rows after it.
+    /// What was measured, and what was not, with the reason that ended the scenario for the rows after it, or else for the last one.
     pub(crate) fn end(
         mut self,
         scenario: &Scenario,
@@ -222,7 +224,12 @@ impl<'s> Stage<'s> {
                 self.found.iter().any(|found| found.row == *row)
                     || self.missing.iter().any(|missing| missing.row == *row)
             };
-            let rows: Vec<String> = scenario.rows.iter().filter(|row| !is_known(row)).cloned().collect();
+            let is_left = |row: &&String| self.wants(row) && !is_known(row);
+            let mut rows: Vec<String> = scenario.rows.iter().filter(is_left).cloned().collect();
+            if rows.is_empty() {
+                // Numbers are added to a row after it was measured.
+                rows.extend(self.found.last().map(|last| last.row.clone()));
+            }
             for row in rows {
                 self.note(&row, &reason);
             }

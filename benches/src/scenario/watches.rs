@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::Stage;
-use super::objects::{Objects, fill, updating};
+use super::objects::{Objects, STRIDE, fill, updating};
 use crate::connection::{Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{OTHERS, PODS, watch};
@@ -112,8 +112,8 @@ pub(super) async fn watched(
     let streams = watchers.min(STREAMS_MAX);
     for number in 0..streams {
         let stream = opened(&stage.link, number, watchers / streams, written).await?;
-        let delivered = delivered.clone();
-        readers.spawn_local(async move { read(stream, &delivered).await });
+        let (objects, delivered) = (objects.clone(), delivered.clone());
+        readers.spawn_local(async move { read(stream, (&objects, written), &delivered).await });
     }
     let writes = writing(stage, (objects, written), delivered);
     let driven = async {
@@ -173,6 +173,8 @@ fn writing(
                 let revision = match written {
                     Written::Creates => objects.create(&turn, 0).await?.1,
                     Written::Updates => {
+                        // From all over the store: the first ones were just updated, and what they replace is in memory.
+                        let turn = Turn { round: turn.round.wrapping_mul(STRIDE), ..turn };
                         objects.updated_at(&turn, WRITERS).await?.ok_or("there is nothing to update")?
                     }
                 };
@@ -198,12 +200,20 @@ async fn opened(link: &Link, number: usize, watchers: usize, written: Written) -
     Ok(stream)
 }
 
-async fn read(mut stream: Stream, delivered: &Delivered) -> Result<(), Error> {
+async fn read(
+    mut stream: Stream,
+    (objects, written): (&Objects, Written),
+    delivered: &Delivered,
+) -> Result<(), Error> {
     while let Some(response) = stream.next::<WatchResponse>().await? {
         if response.canceled {
             return Err(format!("a watch was cancelled: {}", response.cancel_reason).into());
         }
         for event in response.events {
+            let lacks_previous = written == Written::Updates && !objects.is_whole(event.prev_kv.as_ref());
+            if lacks_previous || !objects.is_whole(event.kv.as_ref()) {
+                return Err("an event lacks its value, or the one before".into());
+            }
             delivered.one(event.kv.map_or(0, |kv| kv.mod_revision));
         }
     }
@@ -220,19 +230,19 @@ pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> 
     let from = objects.newest() + 1;
     updating(stage, &objects, Pace::full(100, stage.scale.phase)).await?;
     let [running, restarted] = PAST_ROWS;
-    catch_up(stage, running, from, objects.newest()).await?;
+    catch_up(stage, running, from, &objects).await?;
     if !stage.running.can_restart() {
         stage.note(restarted, "it cannot be restarted");
     } else if stage.wants(restarted) {
         stage.restart(false).await?;
-        catch_up(stage, restarted, from, objects.newest()).await?;
+        catch_up(stage, restarted, from, &objects).await?;
     }
     Ok(())
 }
 
-/// One watch after the other, each of the events from one revision through the newest.
-async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, newest: i64) -> Result<(), Error> {
-    let link = stage.link.clone();
+/// One watch after the other, each of all updates of these objects, which begin at the revision `from`.
+async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, objects: &Objects) -> Result<(), Error> {
+    let (link, newest, updates) = (stage.link.clone(), objects.newest(), objects.updates());
     let operation = move |turn: Turn| async move {
         let link = &turn.link;
         let mut stream = link.connection(0)?.begin::<WatchRequest>(&link.watch, None).await?;
@@ -247,7 +257,10 @@ async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, newest: i64) -> R
             last =
                 response.events.last().and_then(|event| event.kv.as_ref()).map_or(last, |kv| kv.mod_revision);
         }
-        Ok(Some(events))
+        match events == updates {
+            true => Ok(Some(events)),
+            false => Err(format!("a watch has {events} events of {updates}").into()),
+        }
     };
     let pace = Pace::full(1, stage.scale.phase);
     stage.measure(row, async move { drive(&link, pace, operation).await }).await?;
