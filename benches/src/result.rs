@@ -59,7 +59,7 @@ pub(crate) struct Measurement {
     pub(crate) generator_cpu_us: f64,
     /// Resident memory of the processes that answer, at the end.
     pub(crate) rss_mib: Option<f64>,
-    /// The most resident memory during the row, beyond that at its begin and files that were mapped since.
+    /// The most resident memory while the clients work, beyond that at its begin; both without mapped files.
     pub(crate) rss_extra_mib: Option<f64>,
     /// Bytes written to storage, per operation.
     pub(crate) written_bytes: Option<f64>,
@@ -162,10 +162,11 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// Of an even number the median is the lower of the two in the middle: a number that was measured.
+    /// Of an even number the median is the mean of the two in the middle.
     fn of(mut numbers: Vec<f64>) -> Option<Spread> {
         numbers.sort_by(f64::total_cmp);
-        let median = *numbers.get(numbers.len().checked_sub(1)? / 2)?;
+        let lower = numbers.get(numbers.len().checked_sub(1)? / 2)?;
+        let median = lower.midpoint(*numbers.get(numbers.len() / 2)?);
         Some(Spread { min: *numbers.first()?, median, max: *numbers.last()? })
     }
 
@@ -218,10 +219,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_median_is_a_number_that_was_measured() {
+    fn the_median_of_two_rounds_is_not_the_better_one() {
         assert_eq!(Spread::of(vec![]), None);
         assert_eq!(Spread::of(vec![3.0, 1.0, 2.0]), Some(Spread { min: 1.0, median: 2.0, max: 3.0 }));
-        assert_eq!(Spread::of(vec![3.0, 1.0]), Some(Spread { min: 1.0, median: 1.0, max: 3.0 }));
+        assert_eq!(Spread::of(vec![3.0, 1.0]), Some(Spread { min: 1.0, median: 2.0, max: 3.0 }));
     }
 
     #[test]

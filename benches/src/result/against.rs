@@ -57,8 +57,8 @@ mod tests {
         let earlier = results(&[("orlop", &[(100, 10.0), (120, 11.0)]), ("etcd", &[(50, 20.0), (60, 30.0)])]);
         let now = results(&[("orlop", &[(200, 12.0), (210, 13.0)]), ("etcd", &[(55, 25.0), (56, 25.0)])]);
         let text = compare(&earlier, &now);
-        assert!(text.contains("| create/512b-300c | orlop | 2.00 better | 1.20 WORSE | – |"), "{text}");
-        assert!(text.contains("| create/512b-300c | etcd | 1.10 | 1.25 | – |"), "{text}");
+        assert!(text.contains("| create/512b-300c | orlop | 1.86 better | 1.19 WORSE | – |"), "{text}");
+        assert!(text.contains("| create/512b-300c | etcd | 1.01 | 1.00 | – |"), "{text}");
         assert!(!text.contains("NOT COMPARABLE"));
     }
 

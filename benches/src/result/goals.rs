@@ -2,7 +2,9 @@
 
 mod list;
 
-use super::{Measurement, Results, Spread, firsts};
+use std::cell::Cell;
+
+use super::{Measurement, Missing, Results, Spread, firsts};
 
 /// A number that has to stay on one side of a bound, for several rows.
 struct Goal {
@@ -25,11 +27,16 @@ enum Bound {
 struct Round<'r> {
     results: &'r Results,
     measured: &'r Measurement,
+    /// Set when it is compared with what has failed in some round.
+    is_incomplete: &'r Cell<bool>,
 }
 
 impl<'r> Round<'r> {
     /// Another row on another system.
     fn beside(self, row: &str, system: &str) -> Option<&'r Measurement> {
+        if self.results.missing.iter().any(|missing| missing.row == row && missing.system == system) {
+            self.is_incomplete.set(true);
+        }
         let round = self.measured.round;
         let mut all = self.results.measurements.iter();
         all.find(|other| other.round == round && other.row == row && other.system == system)
@@ -65,12 +72,13 @@ impl Bound {
 }
 
 impl Goal {
-    /// The names of its cases with their numbers, the best one first.
-    fn cases(&self, results: &Results) -> Vec<(String, Spread)> {
+    /// The names of its cases with their numbers, the best one first; and whether something has failed that they are made of.
+    fn cases(&self, results: &Results) -> (Vec<(String, Spread)>, bool) {
+        let is_incomplete = &Cell::new(results.missing.iter().any(|missing| self.lacks(missing)));
         let meant = results.measurements.iter().filter(|measured| (self.is_for)(measured));
         let named = firsts(meant.map(|measured| (measured.row.as_str(), measured.system.as_str())));
         let case = |(row, system)| {
-            let number = |measured: &Measurement| (self.number)(Round { results, measured });
+            let number = |measured: &Measurement| (self.number)(Round { results, measured, is_incomplete });
             // Nothing of nothing is no ratio.
             let spread =
                 results.spread(row, system, |measured| number(measured).filter(|it| !it.is_nan()))?;
@@ -80,21 +88,28 @@ impl Goal {
         let mut cases: Vec<_> = named.into_iter().filter_map(case).collect();
         let missed_by = |(_, spread): &(String, Spread)| self.bound.missed_by(spread.median);
         cases.sort_by(|one, other| missed_by(one).total_cmp(&missed_by(other)));
-        cases
+        (cases, is_incomplete.get())
+    }
+
+    fn lacks(&self, Missing { row, system, .. }: &Missing) -> bool {
+        (self.is_for)(&Measurement { row: row.clone(), system: system.clone(), ..Measurement::default() })
     }
 
     /// Its line of the table; none where the run has no case of it.
     fn line(&self, results: &Results) -> Option<String> {
-        let cases = self.cases(results);
-        let ((_, best), (name, worst)) = (cases.first()?, cases.last()?);
+        let ((cases, is_incomplete), what, bound) = (self.cases(results), self.what, self.bound.text());
+        let Some(((_, best), (name, worst))) = cases.first().zip(cases.last()) else {
+            return is_incomplete.then(|| format!("| {what} | {bound} | **incomplete** |  |  |  |\n"));
+        };
         let within = cases.iter().filter(|(_, spread)| self.bound.missed_by(spread.median) <= 0.0).count();
         let reached = match within {
+            some if is_incomplete => format!("**incomplete**: in {some} of {}", cases.len()),
             0 => "**no**".to_owned(),
             all if all == cases.len() => "yes".to_owned(),
             some => format!("**in {some} of {}**", cases.len()),
         };
         let best = if cases.len() > 1 { format!("{:.2}", best.median) } else { String::new() };
-        let (what, bound, worst) = (self.what, self.bound.text(), worst.text(2));
+        let worst = worst.text(2);
         Some(format!("| {what} | {bound} | {reached} | {best} | {worst} | {name} |\n"))
     }
 }
@@ -141,5 +156,19 @@ mod tests {
     fn nothing_is_said_of_what_was_not_measured() {
         assert_eq!(goals(&results(&[("orlop", &[(1, 1.0)])])), "");
         assert!(!goals(&results(&[("orlop", &[(1, 1.0)]), ("etcd", &[(1, 9.0)])])).contains("floor"));
+    }
+
+    #[test]
+    fn a_goal_is_not_reached_by_what_is_left_after_a_failure() {
+        let after_failure = |measured: &[_], row: &str, system: &str| {
+            let mut run = results(measured);
+            run.missing.push(Missing { row: row.into(), system: system.into(), reason: String::new() });
+            line(&run, "writes a second").split(" | ").nth(2).unwrap().to_owned()
+        };
+        let both: [(_, &[_]); 2] = [("orlop", &[(250, 1.0)]), ("etcd", &[(100, 1.0)])];
+        assert_eq!(after_failure(&both, "update/2k-1000c", "orlop"), "**incomplete**: in 1 of 1");
+        assert_eq!(after_failure(&both, "create/512b-300c", "etcd"), "**incomplete**: in 1 of 1");
+        assert_eq!(after_failure(&both[..1], "create/512b-300c", "etcd"), "**incomplete**");
+        assert_eq!(after_failure(&both, "create/512b-300c", "kine"), "yes");
     }
 }

@@ -50,6 +50,22 @@ const IN_WHY: [(&str, &str); 5] = [
     ("watch-start/1c", "**Catching up.** CPU for each event of a watch from an old revision"),
     ("node-lease/300c", "**Leases of nodes.** CPU for an update, 100,000 objects in turn"),
 ];
+/// With the rates of KubeBrain and of its etcd, of `docs/benchmark.md` in KubeBrain's repository.
+const KUBEBRAIN: [(&str, &str, f64, f64); 3] = [
+    ("kubebrain/insert", "insert", 28_645.0, 10_701.0),
+    ("kubebrain/insert-read", "insert and read, together", 30_428.0, 17_200.0),
+    ("kubebrain/delete", "delete", 4_889.0, 10_858.0),
+];
+const STALLS: [(&str, &str); 3] = [
+    ("expiry/updates", "100,000 keys of 100 leases expire at once"),
+    ("expiry/small-leases", "100,000 leases of one key do"),
+    ("compaction/updates", "compaction every 30 s"),
+];
+const BELOW: [(&str, &str); 3] = [
+    ("raw/records", "making the records, which the next two include"),
+    ("raw/append", "appended to a file, and fdatasync; a small one over zeros, as the engine's"),
+    ("raw/engine", "the embedded engine, with its index and its upkeep"),
+];
 const PAIR: [&str; 3] = ["", "Orlop", "etcd 3.7.3"];
 
 type Number = fn(&Measurement) -> Option<f64>;
@@ -156,6 +172,50 @@ impl Results {
         markdown(&head, loads.iter().map(line))
     }
 
+    fn beside_kubebrain(&self) -> String {
+        let line = |(row, name, published, its_etcd): (&str, &str, f64, f64)| {
+            let rate = |system| self.spread(row, system, |it| Some(it.throughput())).unwrap().median;
+            let beside = |rate: f64, etcd: f64| format!("{} ({:.1} ×)", grouped(rate), rate / etcd);
+            let [embedded, fleet] = ["orlop", "tikv-3"].map(|system| beside(rate(system), rate("etcd")));
+            vec![
+                name.to_owned(),
+                beside(published, its_etcd),
+                grouped(its_etcd),
+                embedded,
+                fleet,
+                self.rate(row, "etcd"),
+            ]
+        };
+        let head = ["", "KubeBrain, published", "its etcd", "Orlop", "three on the TiKV test server", "etcd"];
+        markdown(&head.map(String::from), KUBEBRAIN.into_iter().map(line))
+    }
+
+    /// The worst p99.9 of a second, before an expiry or a compaction and from then on.
+    fn stalls(&self) -> String {
+        let line = |(row, name): (&str, &str)| {
+            let worst = |system| {
+                ["worst p99.9 ms, quiet", "worst p99.9 ms, then"].map(|when| {
+                    grouped(self.spread(row, system, |it| it.extra.get(when).copied()).unwrap().median)
+                })
+            };
+            std::iter::once(name.to_owned()).chain(worst("orlop")).chain(worst("etcd")).collect()
+        };
+        markdown(
+            &["", "Orlop: before", "then", "etcd: before", "then"].map(String::from),
+            STALLS.into_iter().map(line),
+        )
+    }
+
+    /// CPU time of what the bench does by itself, without a server.
+    fn below(&self) -> String {
+        let line = |(load, name): (&str, &str)| {
+            let cpu =
+                |batch: u32| self.spread(&format!("{load}-{batch}"), "floor", |it| Some(it.generator_cpu_us));
+            vec![name.to_owned(), cpu(1).unwrap().text(1), cpu(128).unwrap().text(1)]
+        };
+        markdown(&["", "batches of 1", "batches of 128"].map(String::from), BELOW.into_iter().map(line))
+    }
+
     /// A line with a number of Orlop and of etcd.
     fn pair(&self, (row, name): (&str, &str), number: Number, text: fn(f64) -> String) -> Vec<String> {
         let cell = |system| text(self.spread(row, system, number).unwrap().median);
@@ -188,11 +248,13 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
     let fleets = [("tikv-1", "1 server"), ("tikv-2", "2"), ("tikv-3", "3"), ("tikv-4", "4")];
     let tables = [
         ("goals", goals(&run)),
-        ("since", goals(&kept("since"))),
         ("objects", run.side_by_side(&SINGLE, &[("floor", "floor"), stores[0], stores[1], ("kine", "kine")])),
         ("lists", run.side_by_side(&SEVERAL, &stores)),
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
         ("sizes", run.by_size()),
+        ("kubebrain", run.beside_kubebrain()),
+        ("stalls", run.stalls()),
+        ("below", run.below()),
         ("every", kept("every").of_every_store()),
         ("expiry", kept("expiry").of_every_store()),
     ];

@@ -95,7 +95,7 @@ mod tests {
         let text = table(&results);
         let latencies = "0.00 (0.00–0.00) | ".repeat(3);
         assert!(text.contains(&format!("| orlop | 20 (10–30) | {latencies}2.0 (1.0–3.0) |")), "{text}");
-        assert!(text.contains("| objects/s 7.0 (7.0–12.0) |"), "{text}");
+        assert!(text.contains("| objects/s 9.5 (7.0–12.0) |"), "{text}");
         assert!(text.contains("| etcd | 5 (5–5) |"), "{text}");
         assert!(text.contains("list/paged, kine: no time"), "{text}");
     }

@@ -78,11 +78,14 @@ pub(super) const GOALS: &[Goal] = &[
         number: |round| round.times("etcd", rate),
     },
     Goal {
-        what: "extra memory of a stream, × etcd's",
+        what: "extra memory of a repeated list or stream, × etcd's",
         bound: AtMost(0.25),
-        // Pages often take etcd nothing that could be measured, and so give no ratio.
-        is_for: |it| is_of(it, &["stream/"]),
-        number: |round| round.times("etcd", |it| it.rss_extra_mib),
+        is_for: lists,
+        number: |round| {
+            let of_etcd = round.beside(&round.measured.row, "etcd")?.rss_extra_mib?;
+            // It may be nothing, which would give no ratio.
+            Some(round.measured.rss_extra_mib? / of_etcd.max(1.0))
+        },
     },
     Goal {
         what: "updates a second beside a list, × without",
@@ -99,7 +102,7 @@ pub(super) const GOALS: &[Goal] = &[
         },
     },
     Goal {
-        what: "events for a CPU second, × etcd's",
+        what: "events for a CPU second with 100 watchers or more, × etcd's",
         bound: AtLeast(4.0),
         is_for: |it| is_of(it, &["watch/100", "watch/updates-100"]),
         number: |round| round.times("etcd", |it| Some(1.0 / cpu(it)?)),
@@ -171,19 +174,19 @@ pub(super) const GOALS: &[Goal] = &[
     Goal {
         what: "CPU of a create in a fleet, × with one server",
         bound: AtMost(FLAT),
-        is_for: |it| creates_on_tikv(it) && it.system != "tikv-1",
+        is_for: |it| creates_on_tikv(it) && is_of_several(it),
         number: |round| round.times("tikv-1", cpu),
     },
     Goal {
         what: "seconds that a client waits when the leader stops",
         bound: AtMost(0.2),
-        is_for: |it| it.row == "takeover/planned",
+        is_for: |it| it.row == "takeover/planned" && is_of_several(it),
         number: |round| extra(round.measured, "longest wait s"),
     },
     Goal {
         what: "seconds that a client waits when the leader is killed",
         bound: AtMost(3.0),
-        is_for: |it| it.row == "takeover/killed",
+        is_for: |it| it.row == "takeover/killed" && is_of_several(it),
         number: |round| extra(round.measured, "longest wait s"),
     },
     Goal {
@@ -253,4 +256,8 @@ fn lists(measured: &Measurement) -> bool {
 
 fn creates_on_tikv(measured: &Measurement) -> bool {
     measured.row == "create/512b-300c" && measured.system.starts_with("tikv-")
+}
+
+fn is_of_several(measured: &Measurement) -> bool {
+    measured.system.starts_with("tikv-") && measured.system != "tikv-1"
 }
