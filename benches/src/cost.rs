@@ -173,6 +173,11 @@ mod tests {
     }
 
     #[test]
+    fn a_mapped_file_is_no_memory_of_its_own() {
+        assert_eq!(Cost { rss_bytes: 600, mapped_bytes: 510, ..Cost::default() }.own_bytes(), 90);
+    }
+
+    #[test]
     fn a_peak_counts_though_it_is_over_before_the_work() {
         let (clock, bytes) = (ManualClock::default(), Cell::new(0));
         let mut working =

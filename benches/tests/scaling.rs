@@ -43,7 +43,7 @@ impl Run {
         let rounds = all.filter(|one| one["row"] == row && one["system"] == format!("tikv-{servers}"));
         let mut numbers: Vec<f64> = rounds.map(|one| number(one).unwrap()).collect();
         numbers.sort_by(f64::total_cmp);
-        numbers[(numbers.len() - 1) / 2]
+        numbers[(numbers.len() - 1) / 2].midpoint(numbers[numbers.len() / 2])
     }
 
     /// What an operation has cost one of the servers; the first one leads.

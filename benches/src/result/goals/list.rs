@@ -2,6 +2,7 @@
 
 use super::Bound::{AtLeast, AtMost};
 use super::{Goal, Measurement, Round};
+use crate::system::System;
 
 /// "The same" cost may be so many times the other one.
 const FLAT: f64 = 1.2;
@@ -259,5 +260,5 @@ fn creates_on_tikv(measured: &Measurement) -> bool {
 }
 
 fn is_of_several(measured: &Measurement) -> bool {
-    measured.system.starts_with("tikv-") && measured.system != "tikv-1"
+    System::parse(&measured.system).is_ok_and(|system| system.is_fleet())
 }
