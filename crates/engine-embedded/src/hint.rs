@@ -2,6 +2,8 @@
 //! reads keys and positions only. A hint repeats what its segment says; one that is missing or damaged is made
 //! again from the segment.
 
+mod draft;
+
 use std::io;
 
 use bytes::Bytes;
@@ -12,7 +14,8 @@ use crate::format::{
 use crate::fs::{File, Fs};
 use crate::index::{INLINE_BYTES_MAX, put_varint, shared_len, take_varint};
 use crate::log::TEMPORARY_SUFFIX;
-use crate::walk::{Frame, WalkError};
+use crate::walk::{Frame, WalkError, Walker, read_header};
+pub(crate) use draft::{Draft, Drafted, Source};
 
 const HINT_MAGIC: &[u8; 8] = b"ORLOPHNT";
 const HINT_HEADER_LEN: usize = 48;
@@ -109,11 +112,18 @@ impl Items {
 pub(crate) struct Gather(Items);
 
 impl Gather {
-    /// In the memory of a list that is not needed any more.
-    pub(crate) fn reusing(mut items: Items) -> Gather {
-        items.bytes.clear();
-        items.packed.clear();
-        Gather(items)
+    /// None yet, with room for a little more than `others`: to grow step by step takes twice the fresh pages.
+    fn like(Gather(others): &Gather) -> Gather {
+        let room = |len: usize| len + len / 8;
+        Gather(Items {
+            bytes: Vec::with_capacity(room(others.bytes.len())),
+            packed: Vec::with_capacity(room(others.packed.len())),
+        })
+    }
+
+    /// The memory that they fill.
+    fn bytes(&self) -> usize {
+        self.0.bytes.len() + size_of_val(self.0.packed.as_slice())
     }
 
     /// Adds the records of a frame.
@@ -193,6 +203,17 @@ pub(crate) struct Summary {
     pub(crate) end: u64,
     /// The number of its last frame.
     pub(crate) last_seq: u64,
+}
+
+/// Reads and checks all of a complete segment, for which there is no draft.
+pub(crate) fn read_segment(file: &dyn File) -> Result<Drafted, WalkError> {
+    let header = read_header(file)?;
+    let mut walker = Walker::new(file, header).map_err(WalkError::Io)?;
+    let mut records = Gather::default();
+    while let Some(frame) = walker.next_of_sealed()? {
+        records.add(&frame)?;
+    }
+    Ok(Drafted { summary: Summary { header, end: walker.at, last_seq: walker.seq - 1 }, records })
 }
 
 /// Writes the hint of a segment.

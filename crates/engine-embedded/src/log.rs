@@ -15,6 +15,7 @@ use crate::format::{
     FRAME_HEADER_LEN, FrameKind, FramePlace, FrameWriter, SEGMENT_HEADER_LEN, SegmentHeader, segment_name,
 };
 use crate::fs::{File, Fs, is_no_space};
+use crate::hint::{Draft, Source, Summary};
 use crate::queue::GROUP_BYTES_MAX;
 use crate::reserve::RESERVE_NAME;
 use crate::zeros::{self, Zeros};
@@ -72,6 +73,8 @@ pub(crate) struct Log {
     next_seq: u64,
     settled_seq: u64,
     zeros: Zeros,
+    /// Of the hint of the active segment, with what is staged.
+    draft: Draft,
     /// The bug is planted: nothing is fsynced.
     fsyncs_nothing: bool,
 }
@@ -97,6 +100,7 @@ impl Log {
             next_seq,
             settled_seq: next_seq,
             zeros: Zeros::new(),
+            draft: Draft::NONE,
             fsyncs_nothing: is_planted(PlantedBug::AckBeforeFsync),
         }
     }
@@ -140,7 +144,7 @@ impl Log {
         kind: FrameKind,
         fill: impl FnOnce(&mut FrameWriter<'_>, u32, u64) -> T,
     ) -> T {
-        let segment = self.active.header.segment;
+        let (segment, start) = (self.active.header.segment, self.buffer.len());
         let mut frame = FrameWriter::begin(&mut self.buffer);
         let filled = fill(&mut frame, segment, self.active.end);
         frame.end(
@@ -152,6 +156,7 @@ impl Log {
                 durable_end: self.active.durable,
             },
         );
+        self.draft.add(&self.active.header, self.active.end + start as u64, &self.buffer[start..]);
         self.next_seq += 1;
         filled
     }
@@ -209,6 +214,8 @@ impl Log {
     fn roll_back(&mut self, cause: &io::Error) -> Result<(), Failure> {
         self.clear_buffer();
         self.next_seq = self.settled_seq;
+        // It has the records that are taken back.
+        self.draft = Draft::NONE;
         let cut = self.active.file.set_len(self.active.end).and_then(|()| self.active.file.sync_all());
         self.active.allocated = false;
         cut.map_err(|error| {
@@ -265,8 +272,9 @@ impl Log {
         spare.len >= spare_len(len, segments)
     }
 
-    /// Makes `spare` the active segment; the one before must be sealed. `segments` are those that exist.
-    pub(crate) fn begin_segment(&mut self, spare: Spare, segments: &[u32]) -> Result<(), Failure> {
+    /// Makes `spare` the active segment; the one before must be sealed. `segments` are those that exist. Returns what the hint
+    /// of the one before is to be made of.
+    pub(crate) fn begin_segment(&mut self, spare: Spare, segments: &[u32]) -> Result<Source, Failure> {
         let Some(segment) = self.active.header.segment.checked_add(1) else {
             let text = "there is no number left for another segment file".to_owned();
             return Err(Failure::Refused(CommitError::Unavailable(text)));
@@ -277,11 +285,12 @@ impl Log {
             SegmentHeader { segment, salt: self.random.next_u64() as u32, first_seq: self.next_seq },
             segments,
         )?;
-        self.active = active;
+        let Active { header, end, .. } = std::mem::replace(&mut self.active, active);
+        let sealed = Summary { header, end, last_seq: self.next_seq - 1 };
         self.zeros = Zeros::new();
         self.next_seq += 1;
         self.settled_seq = self.next_seq;
-        Ok(())
+        Ok(self.draft.roll(sealed))
     }
 
     fn describe(&self, operation: &str, error: &io::Error) -> String {
@@ -377,7 +386,9 @@ pub(crate) fn begin_segment(
 mod tests {
     use super::*;
     use crate::Config;
+    use crate::format::{Record, RecordKind, deletion_value, hint_name};
     use crate::fs::sim::SimFs;
+    use crate::hint::{self, Drafted};
     use crate::recover::recover;
 
     fn log_on(fs: &SimFs) -> Log {
@@ -426,5 +437,49 @@ mod tests {
             assert_eq!(log.flush().is_err(), fails);
             assert!(log.buffer.capacity() <= 2 * GROUP_BYTES_MAX, "{}", log.buffer.capacity());
         }
+    }
+
+    fn roll(log: &mut Log) -> Source {
+        log.stage_footer();
+        assert!(log.flush().is_ok());
+        log.seal();
+        log.begin_segment(log.allocate_spare(0, 0).unwrap(), &[]).ok().unwrap()
+    }
+
+    fn stage(log: &mut Log, frame: FrameKind, kind: RecordKind, key: &[u8], value: &[u8]) {
+        let seq = if frame == FrameKind::Relocation { 1 } else { log.next_seq() };
+        log.stage(frame, |frame, _, _| frame.record(Record { kind, seq, key, value }));
+    }
+
+    #[test]
+    fn a_draft_gives_the_hint_that_reading_the_segment_gives() {
+        let fs = SimFs::default();
+        let mut log = log_on(&fs);
+        assert!(matches!(roll(&mut log), Source::File(1)), "the first segment was there before this log");
+        stage(&mut log, FrameKind::Batch, RecordKind::Put, b"c", &[1; 500]);
+        stage(&mut log, FrameKind::Batch, RecordKind::Put, b"b", b"in the index");
+        assert!(log.flush_and_go_on().is_ok() && log.mark().is_ok());
+        stage(&mut log, FrameKind::Batch, RecordKind::Deletion, b"c", &deletion_value(1, 2));
+        stage(&mut log, FrameKind::Relocation, RecordKind::Put, b"a", &[2; 500]);
+        log.stage(FrameKind::Retirement, |frame, _, _| frame.segments([1]));
+        let Source::Draft(drafted) = roll(&mut log) else { panic!("nothing was drafted") };
+        let read = hint::read_segment(fs.open(&segment_name(2)).unwrap().as_ref()).unwrap();
+        let [drafted, read] = [drafted, read].map(|Drafted { summary, records }| {
+            hint::write(&fs, &summary, &records.finish()).unwrap();
+            fs.content(&hint_name(2))
+        });
+        assert_eq!(drafted, read);
+    }
+
+    #[test]
+    fn a_write_that_was_taken_back_comes_into_no_hint() {
+        let fs = SimFs::default();
+        let mut log = log_on(&fs);
+        roll(&mut log);
+        stage(&mut log, FrameKind::Batch, RecordKind::Put, b"refused", b"");
+        fs.faults(|faults| faults.write = Some((0, io::ErrorKind::Other)));
+        assert!(matches!(log.flush(), Err(Failure::Refused(_))));
+        fs.faults(|faults| faults.write = None);
+        assert!(matches!([roll(&mut log), roll(&mut log)], [Source::File(2), Source::Draft(_)]));
     }
 }

@@ -13,12 +13,12 @@ use tracing::{info, warn};
 
 use crate::config::SEGMENT_BYTES_MIN;
 use crate::format::segment_name;
-use crate::hint::{self, Gather, Items, Summary};
+use crate::hint::{self, Drafted, Source};
 use crate::log::{SPARE_DIVISOR_MAX, allocate_spare};
 use crate::queue::Request;
 use crate::shared::Shared;
 use crate::state::Segment;
-use crate::walk::{WalkError, Walker, read_header};
+use crate::walk::WalkError;
 pub(crate) use signals::{Signals, Work};
 
 /// How often a full disk is looked at for space.
@@ -29,20 +29,13 @@ pub(crate) struct Upkeep {
     shared: Arc<Shared>,
     /// Damage that was found and not yet told to anybody who asked for space: it may be found in the background.
     untold: RefCell<Option<String>>,
-    /// The memory of the last hint, while others wait: the system would clear as much for each of them.
-    last_hint: RefCell<Items>,
     /// When the next segment's file could not be prepared, if that was the last try.
     no_spare_at: Cell<Option<Duration>>,
 }
 
 impl Upkeep {
     pub(crate) fn new(shared: Arc<Shared>) -> Upkeep {
-        Upkeep {
-            shared,
-            untold: RefCell::default(),
-            last_hint: RefCell::default(),
-            no_spare_at: Cell::default(),
-        }
+        Upkeep { shared, untold: RefCell::default(), no_spare_at: Cell::default() }
     }
 
     /// Works until the engine is closed.
@@ -54,7 +47,7 @@ impl Upkeep {
         loop {
             match self.shared.signals.take(self.is_full().then(|| look_at.saturating_sub(clock.now()))) {
                 Work::Stop => return,
-                Work::Hint(segment) => self.hint(segment),
+                Work::Hint(source) => self.hint(source),
                 Work::Spare => self.spare(),
                 Work::GiveBack => self.give_back(),
                 Work::Check => self.reclaim_worst(),
@@ -78,26 +71,18 @@ impl Upkeep {
     }
 
     /// Writes the hint of a segment that was completed.
-    fn hint(&self, segment: u32) {
-        let memory = self.last_hint.take();
+    fn hint(&self, source: Source) {
+        let segment = source.segment();
         // One that was rewritten meanwhile has no hint any more: nobody would remove this one. Of damage was told.
         let is_whole = |segment: &Segment| segment.retired.is_none() && segment.may_be_rewritten();
         let file = |segment: &Segment| is_whole(segment).then(|| segment.file.clone());
         let Some(file) = self.shared.state.read().segments.get(&segment).and_then(file) else { return };
         let work = || {
-            let header = read_header(file.as_ref())?;
-            let mut walker = Walker::new(file.as_ref(), header).map_err(WalkError::Io)?;
-            let mut gather = Gather::reusing(memory);
-            while let Some(frame) = walker.next_of_sealed()? {
-                gather.add(&frame)?;
-            }
-            let summary = Summary { header, end: walker.at, last_seq: walker.seq - 1 };
-            let items = gather.finish();
-            hint::write(self.shared.fs.as_ref(), &summary, &items).map_err(WalkError::Io)?;
-            if self.shared.signals.has_hints() {
-                self.last_hint.replace(items);
-            }
-            Ok(())
+            let Drafted { summary, records } = match source {
+                Source::Draft(drafted) => drafted,
+                Source::File(_) => hint::read_segment(file.as_ref())?,
+            };
+            hint::write(self.shared.fs.as_ref(), &summary, &records.finish()).map_err(WalkError::Io)
         };
         if let Err(error) = work() {
             self.report(
@@ -249,7 +234,7 @@ mod tests {
                 state.retire(1, next_seq);
             }
             let _ = fs.remove(&name);
-            upkeep.hint(1);
+            upkeep.hint(Source::File(1));
             assert_eq!(fs.names().contains(&name), !is_retired);
         }
     }
@@ -275,12 +260,12 @@ mod tests {
             fs.remove(&name).is_ok()
         };
         let _ = fs.remove(&name);
-        signals.hint(1);
+        signals.hint(Source::File(1));
         signals.set_full(true);
         assert!(!is_written(), "it would take the space that is looked for");
         signals.set_full(false);
         assert!(is_written(), "it has waited");
-        signals.hint(1);
+        signals.hint(Source::File(1));
         signals.stop();
         assert!(!is_written(), "the next start makes it");
     }
@@ -291,9 +276,22 @@ mod tests {
         let upkeep = upkeep_alone(&fs).await;
         let _ = fs.remove(&crate::format::hint_name(1));
         fs.open(&segment_name(1)).unwrap().set_len((SEGMENT_HEADER_LEN + FRAME_HEADER_LEN) as u64).unwrap();
-        upkeep.hint(1);
+        upkeep.hint(Source::File(1));
         assert!(recover(&fs, &upkeep.shared.config).is_err());
         assert!(matches!(upkeep.reclaim_all(), Err(ReadError::Corrupt(_))));
+    }
+
+    #[tokio::test]
+    async fn the_hint_of_a_draft_needs_no_segment_and_hides_no_cut_in_it() {
+        let fs = SimFs::default();
+        let upkeep = upkeep_alone(&fs).await;
+        let (segment, name) = (fs.open(&segment_name(1)).unwrap(), crate::format::hint_name(1));
+        let drafted = hint::read_segment(segment.as_ref()).unwrap();
+        let _ = fs.remove(&name);
+        segment.set_len((SEGMENT_HEADER_LEN + FRAME_HEADER_LEN) as u64).unwrap();
+        upkeep.hint(Source::Draft(drafted));
+        assert!(fs.names().contains(&name));
+        assert!(recover(&fs, &upkeep.shared.config).is_err());
     }
 
     #[tokio::test]

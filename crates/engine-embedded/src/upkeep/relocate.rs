@@ -96,7 +96,7 @@ impl Upkeep {
         // Those that were rewritten need none. On a full disk the reserve goes before them, and the end waits for none.
         if !self.is_full() {
             let hints = self.shared.signals.take_hints().into_iter();
-            hints.take_while(|_| !self.shared.signals.is_stopped()).for_each(|segment| self.hint(segment));
+            hints.take_while(|_| !self.shared.signals.is_stopped()).for_each(|source| self.hint(source));
         }
         match self.untold.take() {
             Some(damage) => Err(ReadError::Corrupt(damage)),
@@ -241,7 +241,7 @@ impl Upkeep {
             match work {
                 Work::Spare => self.spare(),
                 Work::GiveBack => self.give_back(),
-                Work::Hint(segment) => self.hint(segment),
+                Work::Hint(source) => self.hint(source),
                 Work::Stop | Work::Check | Work::Reclaim(_) | Work::Nothing => {}
             }
         }

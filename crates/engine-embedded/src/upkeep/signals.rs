@@ -5,11 +5,13 @@ use engine::ReadError;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
+use crate::hint::{Drafted, Source};
+
 /// Something for the upkeep thread to do.
 pub(crate) enum Work {
     Stop,
-    /// Write the hint of this segment.
-    Hint(u32),
+    /// Write the hint of a complete segment.
+    Hint(Source),
     /// Prepare the file of the next segment.
     Spare,
     /// Give back the space of retired segments that no snapshot needs any more.
@@ -22,7 +24,7 @@ pub(crate) enum Work {
     Nothing,
 }
 
-/// Complete segments that may wait for their hints: a start that comes before reads all of them.
+/// Complete segments without a draft that may wait for their hints: a start that comes before reads all of them.
 const HINTS_WAITING_MAX: usize = 4;
 /// They wait until nothing else has come for so long. A segment that is rewritten meanwhile needs none.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
@@ -32,6 +34,8 @@ struct Wanted {
     stop: bool,
     /// At most one per segment file.
     hints: VecDeque<u32>,
+    /// It holds memory, so it waits for no pause, and no other is kept meanwhile.
+    drafted: Option<Drafted>,
     spare: bool,
     give_back: bool,
     check: bool,
@@ -51,10 +55,14 @@ impl Wanted {
             return Some(Work::GiveBack);
         }
         // On a full disk a hint would take the space that is looked for.
-        if self.full || self.hints.len() <= HINTS_WAITING_MAX {
+        if self.full || (self.drafted.is_none() && self.hints.len() <= HINTS_WAITING_MAX) {
             return None;
         }
-        self.hints.pop_front().map(Work::Hint)
+        self.next_hint().map(Work::Hint)
+    }
+
+    fn next_hint(&mut self) -> Option<Source> {
+        self.drafted.take().map(Source::Draft).or_else(|| self.hints.pop_front().map(Source::File))
     }
 }
 
@@ -78,13 +86,11 @@ impl Signals {
         });
     }
 
-    pub(crate) fn hint(&self, segment: u32) {
-        self.set(|wanted| wanted.hints.push_back(segment));
-    }
-
-    /// Whether a segment waits for its hint.
-    pub(crate) fn has_hints(&self) -> bool {
-        !self.wanted.lock().hints.is_empty()
+    pub(crate) fn hint(&self, source: Source) {
+        self.set(|wanted| match source {
+            Source::Draft(drafted) if wanted.drafted.is_none() => wanted.drafted = Some(drafted),
+            source => wanted.hints.push_back(source.segment()),
+        });
     }
 
     pub(crate) fn prepare_spare(&self) {
@@ -161,7 +167,7 @@ impl Signals {
                     if self.changed.wait_for(&mut wanted, pause).timed_out() {
                         return match retry {
                             Some(_) => Work::Nothing,
-                            None => wanted.hints.pop_front().map_or(Work::Nothing, Work::Hint),
+                            None => wanted.next_hint().map_or(Work::Nothing, Work::Hint),
                         };
                     }
                 }
@@ -176,14 +182,17 @@ impl Signals {
     }
 
     /// All segments that wait for their hints.
-    pub(crate) fn take_hints(&self) -> VecDeque<u32> {
-        std::mem::take(&mut self.wanted.lock().hints)
+    pub(crate) fn take_hints(&self) -> Vec<Source> {
+        let mut wanted = self.wanted.lock();
+        std::iter::from_fn(|| wanted.next_hint()).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::SegmentHeader;
+    use crate::hint::{Gather, Summary};
 
     #[test]
     fn a_retry_that_is_due_goes_before_what_is_asked_for_again_and_again() {
@@ -198,23 +207,23 @@ mod tests {
     #[test]
     fn hints_wait_for_a_pause_but_not_too_many_of_them() {
         let signals = Signals::default();
-        (0..=HINTS_WAITING_MAX as u32).for_each(|segment| signals.hint(segment));
+        (0..=HINTS_WAITING_MAX as u32).for_each(|segment| signals.hint(Source::File(segment)));
         signals.check();
-        assert!(matches!(signals.take(None), Work::Hint(0)));
+        assert!(matches!(signals.take(None), Work::Hint(Source::File(0))));
         assert!(signals.take_urgent().is_none());
         assert!(matches!(signals.take(None), Work::Check));
-        assert!(matches!(signals.take(None), Work::Hint(1)));
-        assert_eq!(signals.take_hints(), [2, 3, 4]);
+        assert!(matches!(signals.take(None), Work::Hint(Source::File(1))));
+        assert_eq!(signals.take_hints().iter().map(Source::segment).collect::<Vec<_>>(), [2, 3, 4]);
     }
 
     #[test]
     fn hints_wait_while_space_is_looked_for() {
         let signals = Signals::default();
-        (0..=HINTS_WAITING_MAX as u32).for_each(|segment| signals.hint(segment));
+        (0..=HINTS_WAITING_MAX as u32).for_each(|segment| signals.hint(Source::File(segment)));
         signals.set_full(true);
         assert!(matches!(signals.take(Some(Duration::from_millis(1))), Work::Nothing));
         signals.set_full(false);
-        assert!(matches!(signals.take(None), Work::Hint(0)));
+        assert!(matches!(signals.take(None), Work::Hint(Source::File(0))));
     }
 
     #[test]
@@ -222,5 +231,22 @@ mod tests {
         let signals = Signals::default();
         signals.stop();
         assert!(matches!(signals.take(Some(Duration::ZERO)), Work::Stop));
+    }
+
+    #[test]
+    fn a_draft_waits_for_space_alone_and_no_second_one_is_kept() {
+        let signals = Signals::default();
+        signals.set_full(true);
+        for segment in [1, 2] {
+            let header = SegmentHeader { segment, salt: 0, first_seq: 1 };
+            let summary = Summary { header, end: 0, last_seq: 1 };
+            signals.hint(Source::Draft(Drafted { summary, records: Gather::default() }));
+        }
+        assert!(signals.take_urgent().is_none());
+        signals.set_full(false);
+        assert!(
+            matches!(signals.take_urgent(), Some(Work::Hint(first @ Source::Draft(_))) if first.segment() == 1)
+        );
+        assert!(matches!(signals.take_hints()[..], [Source::File(2)]));
     }
 }

@@ -292,16 +292,14 @@ impl Writer {
             self.finish(true).map_err(not_written)?;
             spare = self.take_spare(len, purpose)?;
         }
-        let sealed = self.log.active.header.segment;
         let segments = self.shared.state.read().existing();
         let name = spare.name.clone();
-        let begun = self.log.begin_segment(spare, &segments);
-        if let Err(failure) = begun {
+        let sealed = self.log.begin_segment(spare, &segments).map_err(|failure| {
             // It may be partly written, and a spare or a reserve must be empty.
             let _ = self.shared.fs.remove(&name);
             // The batch itself was not written yet.
-            return Err(not_written(self.after(failure)));
-        }
+            not_written(self.after(failure))
+        })?;
         self.shared.state.write().add_segment(&self.log.active);
         self.shared.signals.hint(sealed);
         Ok(())
