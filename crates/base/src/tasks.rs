@@ -34,6 +34,11 @@ impl Shutdown {
         Shutdown::default()
     }
 
+    /// A signal that is given with this one. For who looks at it often: each look takes a lock, which all clones share.
+    pub fn child(&self) -> Shutdown {
+        Shutdown(self.0.child_token())
+    }
+
     /// Gives the signal.
     pub fn begin(&self) {
         self.0.cancel();

@@ -1,7 +1,7 @@
 //! Whether this process leads, who does otherwise, and how it then learns what is the newest.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use layout::meta::Leader;
@@ -34,6 +34,8 @@ pub(crate) struct Role {
     leads: AtomicBool,
     leading: watch::Sender<bool>,
     leader: watch::Sender<Option<Leader>>,
+    /// The epoch of `leader`, which the header of every answer tells.
+    term: AtomicU64,
     authority: RwLock<Option<Arc<dyn Authority>>>,
     confirmed: AtomicI64,
     /// Somebody has reason to believe that the leader has gone.
@@ -46,6 +48,7 @@ impl Default for Role {
             leads: AtomicBool::new(false),
             leading: watch::Sender::new(false),
             leader: watch::Sender::new(None),
+            term: AtomicU64::new(0),
             authority: RwLock::default(),
             confirmed: AtomicI64::new(0),
             look: Notify::new(),
@@ -75,6 +78,7 @@ impl Role {
         self.leader.send_if_modified(|known| {
             let is_news = known.as_ref().is_none_or(|known| known.epoch < leader.epoch);
             if is_news {
+                self.term.store(leader.epoch.0, Ordering::SeqCst);
                 *known = Some(leader);
             }
             is_news
@@ -83,7 +87,7 @@ impl Role {
 
     /// The leader's epoch; 0 while none is known.
     pub(crate) fn term(&self) -> u64 {
-        self.leader.borrow().as_ref().map_or(0, |leader| leader.epoch.0)
+        self.term.load(Ordering::SeqCst)
     }
 
     pub(crate) fn leader(&self) -> watch::Receiver<Option<Leader>> {

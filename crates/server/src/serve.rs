@@ -156,7 +156,7 @@ impl Server {
                     tune(&stream);
                     let connection =
                         Connection { shared: self.shared.clone(), serves: listener.serves, peer, seat };
-                    let work = connection.run(stream, listener.tls.clone(), shutdown.clone(), cut.clone());
+                    let work = connection.run(stream, listener.tls.clone(), shutdown.child(), cut.child());
                     let token = connections.token();
                     let observes = listener.serves == Serves::Observation;
                     let place = observes.then(|| self.shared.observers.enter());
