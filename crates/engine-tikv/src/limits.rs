@@ -5,7 +5,7 @@ pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long one try of a read or a commit may take. Connecting with a store that swallows what it is sent takes `tikv-client` two
 /// minutes.
 pub(crate) const TRY_TIME_MAX: Duration = Duration::from_secs(5);
-/// Connections are not made anew more often than this because a store takes none, or is too busy for a read that has taken as long.
+/// Connections are not made anew more often than this because a store takes none, or has been too busy for as long.
 pub(crate) const RENEW_AGAIN_AFTER: Duration = Duration::from_secs(2);
 /// How long a commit tries. Afterwards its outcome is found out; what remains unclear is reported as that.
 pub(crate) const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);

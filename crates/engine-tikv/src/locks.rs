@@ -103,7 +103,7 @@ impl Shared {
             let reason = match tries.run(clearing).await {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(error)) => {
-                    self.heed(&mut tries, &error).await;
+                    self.heed_client(&mut tries, &error).await;
                     text(&error)
                 }
                 Err(_) => "clearing locks took too long".to_owned(),
@@ -180,7 +180,7 @@ impl Shared {
                 // Its primary key was locked, and that leaves a trace until old versions are collected: it may have been committed.
                 Ok(Err(error)) if is_txn_not_found(&error) => return Err("TiKV has forgotten it".to_owned()),
                 Ok(Err(error)) => {
-                    self.heed(&mut tries, &error).await;
+                    self.heed_client(&mut tries, &error).await;
                     text(&error)
                 }
                 Err(_) => "looking at the primary key took too long".to_owned(),

@@ -113,7 +113,7 @@ impl Shared {
                 Ok(Err(error)) if is_too_large(&error) => return Err(Failed::TooLarge(text(&error))),
                 Ok(Err(error)) => {
                     locked += usize::from(is_about_locks(&error));
-                    self.heed_reading(&mut tries, &error).await;
+                    self.heed_client(&mut tries, &error).await;
                     Failed::Error(ReadError::Unavailable(text(&error)))
                 }
                 Err(_) => {

@@ -92,9 +92,9 @@ impl Shared {
         }
     }
 
-    /// As [`Shared::heed`], for a read. `tikv-client` also keeps a leader that is busy, which refuses before it looks whether it
-    /// still leads; and PD moves regions away from such a store. Not early in a read: most are busy for a moment.
-    pub(crate) async fn heed_reading(&self, tries: &mut Tries<'_>, error: &Error) {
+    /// As [`Shared::heed`], for reads and locks, which go through `tikv-client`. It also keeps a leader that is busy, which refuses before it looks whether it
+    /// still leads; and PD moves regions away from such a store. Not in the first tries: most are busy for a moment.
+    pub(crate) async fn heed_client(&self, tries: &mut Tries<'_>, error: &Error) {
         self.heed(tries, error).await;
         if busy(error).is_some() && self.config.clock.now() >= tries.begun() + RENEW_AGAIN_AFTER {
             self.forget_leaders(tries).await;

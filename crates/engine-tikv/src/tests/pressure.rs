@@ -1,5 +1,7 @@
 //! What gets through to a TiKV that is busy, or short of space (ADR 0031).
 
+use std::fmt::Debug;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,18 +92,38 @@ async fn a_store_that_has_no_space_for_a_rollback_is_not_waited_for_once_more() 
 }
 
 /// A busy store does not say that its region has moved: only who asks PD again gets away from it.
+async fn busy_until_pd_is_asked<T: Debug>(
+    cluster: &Cluster,
+    engine: &TikvEngine,
+    work: impl Future<Output = T>,
+) -> T {
+    let (client, mut work) = (&engine.shared().client, pin!(work));
+    let made_at = client.made_at();
+    while client.made_at() == made_at {
+        let ended = tokio::time::timeout(Duration::from_millis(1), &mut work).await;
+        assert!(ended.is_err(), "{ended:?}");
+    }
+    cluster.admin("/clear").await;
+    work.await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_a_store_stays_too_busy_for_looks_for_the_leader_again_before_it_fails() {
     let cluster = Cluster::with_faults();
     let (key, engine) = (cluster.key("absent"), cluster.connect().await);
-    let (snapshot, client) = (engine.snapshot().await.unwrap(), &engine.shared().client);
-    let made_at = client.made_at();
+    let snapshot = engine.snapshot().await.unwrap();
     cluster.inject("KvGet", "busy", &key, 1_000_000).await;
-    let mut read = snapshot.get(&key);
-    while client.made_at() == made_at {
-        let ended = tokio::time::timeout(Duration::from_millis(1), &mut read).await;
-        assert!(ended.is_err(), "{ended:?}");
-    }
-    cluster.admin("/clear").await;
+    let read = busy_until_pd_is_asked(&cluster, &engine, snapshot.get(&key));
     assert_eq!(read.await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_settles_a_commit_at_a_store_that_stays_too_busy_looks_for_the_leader_again_too() {
+    let cluster = Cluster::with_faults();
+    let (slot, engine) = (cluster.key("slot"), cluster.connect().await);
+    let start = engine.shared().timestamp().await.unwrap();
+    cluster.inject("KvCheckTxnStatus", "busy", &slot, 1_000_000).await;
+    let settling = engine.shared().settle_primary(&slot, &start);
+    let settled = busy_until_pd_is_asked(&cluster, &engine, settling).await;
+    assert_eq!(settled.unwrap_err(), "TiKV has forgotten it", "its answer about one that has locked nothing");
 }
