@@ -15,7 +15,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::connection::Error;
-pub(crate) use against::compare;
+pub(crate) use against::{compare, ratios};
 pub(crate) use goals::goals;
 pub(crate) use growth::{Over, growth};
 pub(crate) use plot::plot;

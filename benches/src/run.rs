@@ -1,5 +1,7 @@
 //! A run: every chosen scenario, round by round, one system after the other, each on an empty store.
 
+mod beside;
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,12 +11,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::connection::Error;
 use crate::cost;
-use crate::result::{Measurement, Missing, Over, Results, compare, goals, growth, plot, table};
+use crate::result::{Measurement, Missing, Over, Results, compare, goals, growth, plot, ratios, table};
 use crate::scenario::{self, Rows, Scale, Scenario, Stage};
 use crate::system::{Programs, System};
 
 /// What to measure, and how.
 #[derive(Debug, Args)]
+#[command(args_override_self = true)]
 pub(crate) struct Options {
     /// Measure only these rows: whole names, or their first parts (create, or create/512b-300c)
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
@@ -33,7 +36,7 @@ pub(crate) struct Options {
     /// CPU time and memory). What it has under /benchreg/ is deleted before each scenario
     #[arg(long = "peer", value_name = "NAME=URL", value_parser = System::parse_peer)]
     peers: Vec<System>,
-    /// Rounds of each row [default: 3, of expiry, compaction and start 1; with --quick 2]
+    /// Rounds of each row [default: 3, of expiry, compaction and start 1; with --quick 2; with --beside 6]
     #[arg(long)]
     rounds: Option<usize>,
     /// Seconds of a phase [default: 2]
@@ -49,7 +52,7 @@ pub(crate) struct Options {
     #[arg(long)]
     five_million: bool,
     /// Where results and the stores' data go: a directory on the disk that is to be measured
-    #[arg(long, value_name = "DIR", default_value = "target/bench", overrides_with = "dir")]
+    #[arg(long, value_name = "DIR", default_value = "target/bench")]
     dir: PathBuf,
     /// Leave flame graphs of the servers in this directory, of each row's first round (needs perf, and a program with
     /// frame pointers: `cargo xtask profile` builds one)
@@ -61,6 +64,13 @@ pub(crate) struct Options {
     /// Compare with the result of an earlier run
     #[arg(long, value_name = "FILE")]
     against: Option<PathBuf>,
+    /// Compare with this other build of orlop alone, in turns of 0.1 s, which shows differences of a few percent. For rows that run at
+    /// full speed; the throughput of one that ends early is off by up to a turn [default system: orlop]
+    #[arg(long, value_name = "FILE", requires = "load", conflicts_with_all = ["peers", "profile", "against"])]
+    beside: Option<PathBuf>,
+    /// This is one of the two runs of --beside
+    #[arg(long, hide = true)]
+    one_side: bool,
     #[command(flatten)]
     programs: Programs,
 }
@@ -94,6 +104,11 @@ async fn measure(options: Options) -> Result<(), Error> {
     let rows = Rows::new(&options.load, options.quick);
     rows.must_exist(&scenarios)?;
     std::fs::create_dir_all(&options.dir)?;
+    if let Some(other) = options.beside.as_deref().filter(|_| !options.one_side) {
+        let count = options.rounds.unwrap_or(beside::ROUNDS).max(1);
+        let rounds = beside::measure([&options.programs.orlop, other], count, &options.dir).await?;
+        return Ok(say(&ratios(&rounds))?);
+    }
     let (load, processors) = cost::machine();
     let mut results =
         Results::new(format!("{scale}{}", if options.tls { ", by TLS" } else { "" }), load, processors);
@@ -150,7 +165,7 @@ fn write(results: &Results, dir: &Path) -> Result<Vec<&'static str>, Error> {
 fn systems(options: &Options, scenario: &Scenario, round: usize) -> Vec<System> {
     let mut systems = options.systems.clone();
     if systems.is_empty() && options.peers.is_empty() {
-        systems = scenario.systems();
+        systems = if options.one_side { vec![System::Orlop(1)] } else { scenario.systems() };
     }
     systems.extend(options.peers.iter().cloned());
     let by = round % systems.len().max(1);
@@ -280,5 +295,6 @@ mod tests {
         assert_eq!(measured("start/killed", &[]), "orlop etcd");
         assert_eq!(measured("takeover/killed", &[]), "tikv-3");
         assert_eq!(measured("start/killed", &["--system=tikv-4"]), "tikv-4");
+        assert_eq!(measured("create/512b-300c", &["--one-side"]), "orlop");
     }
 }

@@ -23,7 +23,7 @@ use tls::Tls;
 pub(crate) struct Programs {
     /// The program orlop
     #[arg(long, value_name = "FILE", default_value = "target/dist/orlop")]
-    orlop: PathBuf,
+    pub(crate) orlop: PathBuf,
     /// The program etcd
     #[arg(long, value_name = "FILE", default_value = "target/tools/etcd")]
     etcd: PathBuf,

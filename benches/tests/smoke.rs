@@ -120,13 +120,47 @@ async fn a_run_by_tls_is_answered_and_says_so() {
     assert!(said.contains("| floor |") && said.contains("by TLS"), "{said}");
 }
 
-/// Profiles the floor with this program in the place of perf.
-async fn profile_with(perf: &str, results: &Path) -> Output {
+/// A program with this name and text, in a directory of its own.
+fn script(name: &str, text: &str) -> tempfile::TempDir {
     // Nothing may be carried out from where temporary files are.
     let programs = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let file = programs.path().join("perf");
-    std::fs::write(&file, perf).unwrap();
+    let file = programs.path().join(name);
+    std::fs::write(&file, text).unwrap();
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).unwrap();
+    programs
+}
+
+/// Runs a system in turns, and sees that nothing is left. One build of Orlop never serves, and the other is not there.
+async fn beside(system: &str) -> Output {
+    let programs = script("orlop", "#!/bin/sh\nexec sleep 600\n");
+    let orlop = format!("--orlop={}/orlop", programs.path().display());
+    let stores = tempfile::tempdir().unwrap();
+    let dir = format!("--dir={}", stores.path().display());
+    let arguments =
+        ["--beside=absent", &orlop, "--load=get/512b-1c", "--rounds=2", "--seconds=0.3", system, &dir];
+    let ran = bench(&arguments.map(str::to_owned)).await;
+    assert_eq!(stores.path().read_dir().unwrap().count(), 0);
+    ran
+}
+
+#[tokio::test]
+async fn two_runs_in_turns_come_to_their_ends_and_are_compared() {
+    let ran = beside("--system=floor").await;
+    assert!(ran.status.success(), "{}", text(&ran.stderr));
+    let row = text(&ran.stdout).lines().find(|line| line.starts_with("| get/512b-1c | floor | ")).unwrap();
+    assert!(!row.contains("| floor | – "), "{row}");
+}
+
+#[tokio::test]
+async fn a_run_in_turns_that_fails_ends_the_other_and_says_why() {
+    let ran = beside("--system=orlop").await;
+    assert!(!ran.status.success());
+    assert!(text(&ran.stderr).contains("absent could not be started"), "{}", text(&ran.stderr));
+}
+
+/// Profiles the floor with this program in the place of perf.
+async fn profile_with(perf: &str, results: &Path) -> Output {
+    let programs = script("perf", perf);
     let arguments: Vec<String> = [
         "--load=get/512b-1c",
         "--quick",

@@ -34,6 +34,26 @@ pub(crate) fn compare(earlier: &Results, now: &Results) -> String {
     text
 }
 
+/// How one build compares with another that ran beside it: the ratios of each round, which the machine's pace is no part of.
+pub(crate) fn ratios(rounds: &[[Results; 2]]) -> String {
+    let mut text =
+        "| row | system | throughput, this / the other | server CPU | memory |\n|---|---|---|---|---|\n"
+            .to_owned();
+    for Measurement { row, system, .. } in rounds.first().into_iter().flat_map(|[this, _]| &this.measurements)
+    {
+        let ratio = |number: fn(&Measurement) -> Option<f64>| {
+            let of = |results: &Results| results.rounds(row, system).find_map(number);
+            let each = rounds.iter().filter_map(|[this, other]| Some(of(this)? / of(other)?));
+            Spread::of(each.filter(|ratio| ratio.is_finite()).collect())
+                .map_or("–".into(), |spread| spread.text(2))
+        };
+        let throughput = ratio(|measured| Some(measured.throughput()));
+        let (cpu, memory) = (ratio(|measured| measured.server_cpu_us), ratio(|measured| measured.rss_mib));
+        let _ = writeln!(text, "| {row} | {system} | {throughput} | {cpu} | {memory} |");
+    }
+    text
+}
+
 fn told(earlier: &Spread, now: &Spread, more_is_better: bool) -> String {
     if earlier.median == 0.0 {
         return "–".into();
@@ -67,5 +87,12 @@ mod tests {
         let mut earlier = results(&[]);
         earlier.scale = "other".into();
         assert!(compare(&earlier, &results(&[])).starts_with("NOT COMPARABLE"));
+    }
+
+    #[test]
+    fn builds_are_compared_round_by_round_whatever_the_pace_of_each_was() {
+        let round = |both: [(u64, f64); 2]| both.map(|one| results(&[("orlop", &[one])]));
+        let text = ratios(&[round([(110, 9.0), (100, 10.0)]), round([(60, 18.0), (50, 20.0)])]);
+        assert!(text.ends_with("| create/512b-300c | orlop | 1.15 (1.10–1.20) | 0.90 | – |\n"), "{text}");
     }
 }
