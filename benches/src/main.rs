@@ -4,6 +4,7 @@
 //! Systems take their turns in one run on one machine, several rounds each, and what can be read from it are ratios: those that Orlop is
 //! meant to reach are printed last (`docs/performance.md`).
 
+mod barrier;
 mod connection;
 mod cost;
 mod drive;

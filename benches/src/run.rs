@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::barrier::Barrier;
 use crate::connection::Error;
 use crate::cost;
 use crate::result::{Measurement, Missing, Over, Results, compare, goals, growth, plot, ratios, table};
@@ -187,6 +188,9 @@ async fn play(
     let dir = tempfile::tempdir_in(&options.dir)?;
     let running = system.start(&options.programs, dir.path(), scenario.value_bytes, options.tls).await?;
     let mut stage = Stage::new(running, options.connections, scale, rows, round).await?;
+    if options.one_side {
+        stage.barrier = Barrier::on_stdin()?;
+    }
     if let (0, Some(dir)) = (round, &options.profile) {
         stage.profile_into(dir.join(system.name()));
     }
@@ -202,6 +206,7 @@ async fn play(
         // They go with the directory.
         stage.running.ends_of_logs().for_each(|lines| progress(&lines));
     }
+    stage.barrier.wait().await;
     stage.running.stop().await?;
     Ok(stage.end(scenario, failed))
 }

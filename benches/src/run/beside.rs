@@ -4,6 +4,8 @@
 //! group with its clients and servers, and the two are stopped and continued in short turns: each has the whole machine, at the same pace.
 
 use std::fs::{self, File};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -32,8 +34,9 @@ pub(super) async fn measure(
     let mut results = Vec::new();
     for round in 0..rounds {
         progress(&format!("both in turns, round {}", round + 1));
-        let [one, other] = builds.map(|build| Side::start(build, dir));
-        let (mut one, mut other) = (one?, other?);
+        let ends = UnixStream::pair()?;
+        let (mut one, mut other) =
+            (Side::start(builds[0], dir, ends.0)?, Side::start(builds[1], dir, ends.1)?);
         let mut sides = [&mut one, &mut other];
         sides.rotate_left(round % 2);
         take_turns(sides).await?;
@@ -60,12 +63,16 @@ struct Side {
 }
 
 impl Side {
-    fn start(build: &Path, dir: &Path) -> Result<Side, Error> {
+    /// `barrier` leads to the other side, and becomes its [standard input](crate::barrier::Barrier::on_stdin).
+    fn start(build: &Path, dir: &Path, barrier: UnixStream) -> Result<Side, Error> {
         let dir = tempfile::tempdir_in(dir)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(std::env::args_os().skip(1)).args(["--one-side", "--strict", "--rounds=1"]);
         command.arg("--orlop").arg(build).arg("--dir").arg(dir.path());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(dir.path().join("log"))?);
+        command
+            .stdin(OwnedFd::from(barrier))
+            .stdout(Stdio::null())
+            .stderr(File::create(dir.path().join("log"))?);
         Ok(Side { run: command.process_group(0).spawn()?, dir })
     }
 

@@ -7,6 +7,7 @@ use base::SystemClock;
 use proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
 
 use super::{Rows, Scale, Scenario};
+use crate::barrier::Barrier;
 use crate::connection::{CallError, Error, Link};
 use crate::cost::{self, Cost};
 use crate::drive::Driven;
@@ -23,6 +24,8 @@ pub(crate) struct Stage<'s> {
     pub(crate) link: Rc<Link>,
     pub(crate) scale: &'s Scale,
     pub(crate) connections: usize,
+    /// Is waited at before each row.
+    pub(crate) barrier: Barrier,
     rows: &'s Rows,
     round: usize,
     /// Where flame graphs go, if there are to be any.
@@ -73,6 +76,7 @@ impl<'s> Stage<'s> {
             link,
             scale,
             connections,
+            barrier: Barrier::default(),
             rows,
             round,
             profiles: None,
@@ -109,6 +113,7 @@ impl<'s> Stage<'s> {
         row: &str,
         work: impl Future<Output = Result<Driven, Error>>,
     ) -> Result<Option<Driven>, Error> {
+        self.barrier.wait().await;
         let own_pid = std::process::id();
         let (server, store, own) = (self.running.cost()?, self.running.store_cost()?, cost::of(own_pid)?);
         let (each, written) = (self.running.costs()?, self.written()?);
