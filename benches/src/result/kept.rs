@@ -248,6 +248,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
     let fleets = [("tikv-1", "1 server"), ("tikv-2", "2"), ("tikv-3", "3"), ("tikv-4", "4")];
     let tables = [
         ("goals", goals(&run)),
+        ("since", goals(&kept("since"))),
         ("objects", run.side_by_side(&SINGLE, &[("floor", "floor"), stores[0], stores[1], ("kine", "kine")])),
         ("lists", run.side_by_side(&SEVERAL, &stores)),
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
