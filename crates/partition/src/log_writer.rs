@@ -31,9 +31,9 @@ pub(crate) enum AppendError {
     NoSpace(String),
     /// Someone else owns the partition. It certainly is not.
     Deposed(String),
-    /// It certainly is not: the engine was closed, or has closed itself, before.
+    /// It certainly is not: the engine was closed, or has closed itself, before; or the outcome of an earlier record is unknown.
     Closed(String),
-    /// The engine closed before the outcome was known.
+    /// The engine closed before the outcome was known, or the slot does not tell it. The log takes nothing more from this pen.
     Unknown(String),
 }
 
@@ -48,6 +48,8 @@ pub(crate) struct LogWriter {
     /// The partition's revision with the newest slot.
     revision: Revision,
     batches: u64,
+    /// Why nobody here knows what the next slot holds.
+    unknown: Option<String>,
 }
 
 /// Where and as whom a [`LogWriter`] writes.
@@ -81,7 +83,14 @@ impl LogWriter {
         pen: Pen,
     ) -> LogWriter {
         let Pen { partition, epoch, owner, last, revision } = pen;
-        LogWriter { engine, clock, space, partition, epoch, owner, next: last.next(), revision, batches: 0 }
+        let next = last.next();
+        LogWriter { engine, clock, space, partition, epoch, owner, next, revision, batches: 0, unknown: None }
+    }
+
+    /// Fails once an append has ended as [`AppendError::Unknown`]: the state in memory may lack that batch. Its sequencer has ended, but
+    /// another one holds this log in its turn until the process has drained.
+    pub(crate) fn check_known(&self) -> Result<(), String> {
+        self.unknown.clone().map_or(Ok(()), Err)
     }
 
     /// Writes the next slot together with what `writes` makes (the same each time), atomically and durably;
@@ -290,6 +299,7 @@ pub(crate) async fn append_to_all(
 ) -> Result<(), AppendError> {
     let (mut slots, mut batches) = (Vec::with_capacity(logs.len()), Vec::with_capacity(logs.len()));
     for (log, body) in logs.iter_mut().zip(bodies) {
+        log.check_known().map_err(AppendError::Closed)?;
         let batch = log.next_batch();
         slots.push(log.record(batch, revision, body));
         batches.push(batch);
@@ -299,8 +309,12 @@ pub(crate) async fn append_to_all(
         // Only a slot proves anything. A leader has the log of each partition that it has made, before that is known.
         None => Err(AppendError::Deposed("another process has split the partitions".to_owned())),
     };
-    if committed.is_ok() {
-        logs.iter_mut().for_each(|log| log.advance(revision));
+    match &committed {
+        Ok(()) => logs.iter_mut().for_each(|log| log.advance(revision)),
+        Err(AppendError::Unknown(reason)) => {
+            logs.iter_mut().for_each(|log| log.unknown = Some(reason.clone()))
+        }
+        Err(_) => {}
     }
     committed
 }

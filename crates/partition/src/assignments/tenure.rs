@@ -81,6 +81,8 @@ impl Assigned {
         // Whoever waits for the log from here on needs it together with others.
         let wanted = shared_log.wanted();
         let mut log = shared_log.hold_to_give_away().await;
+        // Taking it back would make a new pen, behind a batch that the state here may lack.
+        log.check_known().map_err(|reason| Failure { task: "assignment", reason })?;
         let (slot, revision) = log.end();
         let mut open = Open { numbers: BTreeMap::new(), slot, slow: 0 };
         let partitions = assignments.inner.shared.look_up(PartitionMap::count);

@@ -27,6 +27,7 @@ impl Sequencer {
     /// A partition that was only looked at gets a slot too: its owner could be another one by now.
     pub(super) async fn append(&mut self, round: &Round, held: &mut [HeldLog]) -> Result<(), AppendError> {
         let Some(before) = round.numbers.as_ref().map(|numbers| numbers.first.previous()) else {
+            held.iter().try_for_each(|log| log.check_known()).map_err(AppendError::Closed)?;
             if self.may_have_seen_later(round.told) {
                 return Err(AppendError::Deposed("another process owns the partition by now".to_owned()));
             }

@@ -678,3 +678,25 @@ async fn a_line_that_breaks_with_something_undone_is_a_failure_that_outlives_it(
     assert_eq!(assignments.failures(member), 2, "it had nothing left to do");
     assert_eq!(assignments.failures(Incarnation(8)), 0, "who is started again is another one");
 }
+
+#[tokio::test]
+async fn a_partition_is_not_given_away_behind_a_batch_whose_outcome_is_unknown() {
+    let machine = Machine::start(retentive()).await;
+    let (assignments, member) = (machine.store.assignments(), Incarnation(7));
+    let (says, from_member) = mpsc::unbounded_channel();
+    let (to_member, mut hears) = mpsc::unbounded_channel();
+    let commit = machine.engine.hold_next_commit();
+    machine.engine.script_commits([CommitFault::UndeterminedApplied]);
+    let meanwhile = async {
+        commit.reached().await;
+        assert!(assignments.assign(0, Some(member)));
+        machine.engine.script_reads([ReadFault::Corrupt]);
+        commit.release();
+        settle().await;
+        drop(says);
+    };
+    let serving = assignments.serve(member, from_member, to_member);
+    let (_, unclear, ()) = join3(serving, machine.txn(put("a", "1")), meanwhile).await;
+    assert!(matches!(unclear, Err(TxnFailure::Undetermined(_))), "{unclear:?}");
+    assert!(!std::iter::from_fn(|| hears.try_recv().ok()).any(|said| matches!(said, ToOwner::Assign(..))));
+}

@@ -422,3 +422,22 @@ async fn what_was_given_up_while_it_waited_for_the_log_of_a_stuck_partition_is_n
     settle().await;
     assert_eq!(machine.store.keys.key_count(), 1);
 }
+
+/// The sequencer that has met this ends. The one of `z` alone is still there while the process drains.
+#[tokio::test]
+async fn nothing_is_answered_from_a_state_that_may_lack_a_batch_of_another_sequencer() {
+    for next in [put("z", "2"), Txn::only(delete_op("z"))] {
+        let machine = Machine::start(halves(retentive())).await;
+        machine.engine.script_commits([CommitFault::UndeterminedApplied]);
+        machine.engine.script_reads([ReadFault::Corrupt]);
+        let success = ["a", "z"].map(|key| put_op(key, "1", LeaseId::NONE)).into();
+        let unclear = machine.txn(Txn { success, ..Txn::default() }).await;
+        assert!(matches!(unclear, Err(TxnFailure::Undetermined(_))), "{unclear:?}");
+        for _ in 0..2 {
+            let refused = machine.txn(next.clone()).await;
+            assert!(matches!(refused, Err(TxnFailure::Unavailable(_))), "{refused:?}");
+        }
+        let machine = machine.restart().await;
+        assert_eq!(keys_at(&machine.store.keys, ReadRevision::Latest).await, (2, 2));
+    }
+}
