@@ -66,6 +66,13 @@ impl SharedLog {
         }
     }
 
+    /// Has the partition fetched, if it is away, for who is about to hold it together with others.
+    pub(crate) fn fetch_ahead(&self) {
+        if self.is_away() {
+            self.wanted.send_replace(WantedFor::Several);
+        }
+    }
+
     /// As [`SharedLog::hold`], for who gives the partition away: nobody is told that somebody waits.
     pub(crate) async fn hold_to_give_away(&self) -> HeldLog {
         self.log.clone().lock_owned().await

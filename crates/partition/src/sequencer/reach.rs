@@ -11,6 +11,7 @@ use super::{Command, Sequencer};
 use crate::by_place::ByPlace;
 use crate::commands::Commands;
 use crate::error::TxnFailure;
+use crate::events::LOGS_AT_ONCE_MAX;
 use crate::route::{only_touched, touched};
 use crate::shared_log::{HeldLog, STRANDED, SharedLog, WantedFor};
 use crate::source::Source;
@@ -145,9 +146,13 @@ async fn hold_all(logs: Vec<SharedLog>) -> Option<Vec<HeldLog>> {
         return None;
     }
     let mut held = Vec::with_capacity(logs.len());
-    // In their order, so that two who hold several never wait for each other.
-    for log in logs {
-        held.push(log.hold(WantedFor::Several).await?);
+    for together in logs.chunks(LOGS_AT_ONCE_MAX) {
+        // Nobody writes to those that are held while the others are fetched.
+        together.iter().for_each(SharedLog::fetch_ahead);
+        // In their order, so that two who hold several never wait for each other.
+        for log in together {
+            held.push(log.hold(WantedFor::Several).await?);
+        }
     }
     Some(held)
 }

@@ -680,6 +680,30 @@ async fn a_line_that_breaks_with_something_undone_is_a_failure_that_outlives_it(
 }
 
 #[tokio::test]
+async fn the_partitions_of_a_transaction_are_fetched_from_their_owners_at_the_same_time() {
+    let clock = Arc::<ManualClock>::default();
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let settings = Settings { partitions: PartitionMap::split_at(&[key("m")]).unwrap(), ..retentive() };
+    let leader = Store::open(world(engine, clock.clone(), 1), settings).await.unwrap();
+    let (assignments, member) = (leader.assignments(), Incarnation(7));
+    let (says, from_member) = mpsc::unbounded_channel();
+    let (to_member, mut hears) = mpsc::unbounded_channel();
+    tokio::join!(assignments.serve(member, from_member, to_member), async {
+        settle().await;
+        assert!(assignments.assign(0, Some(member)) && assignments.assign(1, Some(member)));
+        settle().await;
+        let both = leader.keys.txn(Txn { success: vec![delete_op("a"), delete_op("z")], ..Txn::default() });
+        let before_any_is_back = async {
+            settle().await;
+            let heard = std::iter::from_fn(|| hears.try_recv().ok());
+            assert_eq!(heard.filter(|said| matches!(said, ToOwner::Recall(_))).count(), 2);
+            drop(says);
+        };
+        join(both, before_any_is_back).await.0.unwrap();
+    });
+}
+
+#[tokio::test]
 async fn a_partition_is_not_given_away_behind_a_batch_whose_outcome_is_unknown() {
     let machine = Machine::start(retentive()).await;
     let (assignments, member) = (machine.store.assignments(), Incarnation(7));
