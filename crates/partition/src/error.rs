@@ -15,6 +15,9 @@ pub enum ReadFailure {
     /// The revision asked for has not happened yet.
     #[error("the revision is in the future")]
     FutureRevision,
+    /// It needs values of so many bytes at least, which is above [`crate::ANSWER_BYTES_MAX`].
+    #[error("values of {0} bytes are too much for one answer")]
+    TooLarge(usize),
     /// The engine does not answer at the moment; the read may be tried again.
     #[error("{0}")]
     Unavailable(String),

@@ -45,6 +45,15 @@ pub(crate) fn value_bytes(op: &RangeOp, found: &[Found]) -> usize {
     found.iter().map(|found| found.len(!wants_values(op))).sum()
 }
 
+/// How many bytes these versions take in memory by the time `op` is answered, at least: of a range that is filtered or sorted, perhaps
+/// no more than they do now.
+pub(crate) fn certain_bytes(op: &RangeOp, found: &[Found]) -> usize {
+    match is_cut_first(op) {
+        true => value_bytes(op, found),
+        false => found.iter().filter_map(|found| found.key_value.as_ref()).map(Bytes::len).sum(),
+    }
+}
+
 /// Makes the answer to `op` from the versions found in the state at a revision and the number of keys in the range.
 pub(crate) async fn finish(
     op: &RangeOp,
@@ -60,7 +69,7 @@ pub(crate) async fn finish(
         order => order,
     };
     if op.target == SortTarget::Value {
-        let key_values = values.load(found, at).await?;
+        let key_values = values.load_answer(found, false, at).await?;
         let is_long = key_values.len() > SORTED_IN_TURN_MAX;
         return without_holding_up(is_long, || sort_by_value(op, order, key_values, count));
     }
@@ -74,7 +83,7 @@ pub(crate) async fn finish(
         }
         cut(&mut found, op.limit)
     });
-    Ok(RangeOutcome { versions: values.load(found, at).await?, more, count })
+    Ok(RangeOutcome { versions: values.load_answer(found, op.keys_only, at).await?, more, count })
 }
 
 fn sort_by_value(

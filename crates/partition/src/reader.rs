@@ -10,10 +10,11 @@ use layout::object::{Object, meta_of};
 use layout::{KeySpace, Span};
 use model::{Key, KeyMeta, KeyRange, RangeOp, ReadRevision, Revision};
 
+use crate::ANSWER_BYTES_MAX;
 use crate::error::ReadFailure;
 use crate::outcome::RangeOutcome;
 use crate::pins::Pin;
-use crate::range::{finish, value_bytes, versions_needed, wants_values};
+use crate::range::{certain_bytes, finish, value_bytes, versions_needed, wants_values};
 use crate::state::{Rest, Shared};
 use crate::values::Found;
 
@@ -125,20 +126,24 @@ impl View {
         // A single key is looked up once: how many there are is whether it was found.
         let is_count_found = needed > 0 && op.range.is_single();
         let count = if is_count_found { 0 } else { self.count(&op.range).await? };
-        let mut found = Vec::new();
+        let (mut found, mut bytes) = (Vec::new(), 0);
         let mut rest = (needed > 0).then(|| op.range.clone());
         while let Some(range) = rest.take() {
             let limits = ChunkLimits {
                 keys_max: needed - found.len(),
-                bytes_max: usize::MAX,
+                bytes_max: ANSWER_BYTES_MAX - bytes,
                 keys_only: !wants_values(op),
             };
             let page = self.page(&range, limits).await?;
+            bytes += certain_bytes(op, &page.found);
             found.extend(page.found);
             if found.len() < needed {
                 rest = page.rest;
             }
             if rest.is_some() {
+                if bytes > ANSWER_BYTES_MAX {
+                    return Err(ReadFailure::TooLarge(bytes));
+                }
                 // Between two steps everybody else has a turn.
                 tokio::task::yield_now().await;
             }

@@ -11,6 +11,7 @@ use layout::KeySpace;
 use layout::object::{Object, encode_key_only};
 use model::{Event, KeyMeta, Revision};
 
+use crate::ANSWER_BYTES_MAX;
 use crate::error::ReadFailure;
 use cache::ValueCache;
 
@@ -111,6 +112,19 @@ impl Values {
             Box::pin(self.fetch(&missing, &mut loaded, at)).await?;
         }
         Ok(loaded)
+    }
+
+    /// As [`Values::load`], for one message: what none can hold is not read. The store may be far larger than the memory.
+    pub(crate) async fn load_answer(
+        &self,
+        found: Vec<Found>,
+        keys_only: bool,
+        at: Revision,
+    ) -> Result<Vec<Bytes>, ReadFailure> {
+        match found.iter().map(|found| found.len(keys_only)).sum() {
+            ..=ANSWER_BYTES_MAX => self.load(found, at).await,
+            bytes => Err(ReadFailure::TooLarge(bytes)),
+        }
     }
 
     async fn fetch(

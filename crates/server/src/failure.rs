@@ -15,6 +15,7 @@ pub(crate) fn read(failure: ReadFailure) -> Status {
     match failure {
         ReadFailure::Compacted(_) => EtcdError::Compacted.into(),
         ReadFailure::FutureRevision => EtcdError::FutureRev.into(),
+        ReadFailure::TooLarge(bytes) => unsendable(bytes, ANSWER_BYTES_MAX),
         ReadFailure::Unavailable(reason) => unavailable(&reason),
         ReadFailure::Corrupt(reason) => corrupt(&reason),
         ReadFailure::Closed(reason) => {

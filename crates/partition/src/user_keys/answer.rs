@@ -42,6 +42,7 @@ impl CarriedOut<'_> {
         };
         match loaded {
             Ok(branch) => Ok(TxnOutcome { revision, branch }),
+            Err(TxnFailure::Read(ReadFailure::TooLarge(bytes))) => Err(TxnFailure::AnswerTooLarge(bytes)),
             // It has happened: a failure that says "nothing was changed" would be a lie.
             Err(TxnFailure::Read(failure)) if changed => {
                 let why =
@@ -105,7 +106,7 @@ impl Loading<'_> {
                 OpOutcome::Put { revision, previous }
             }
             OpOutcome::Delete { revision, deleted, previous } => {
-                let previous = values.load(previous, revision).await?;
+                let previous = values.load_answer(previous, false, revision).await?;
                 self.count(&previous)?;
                 OpOutcome::Delete { revision, deleted, previous }
             }

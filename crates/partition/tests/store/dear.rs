@@ -1,14 +1,15 @@
 //! Small requests that ask for much.
 
+use engine::{Batch, Engine};
 use futures_util::future::join_all;
 use layout::log::Body;
 use model::{
-    Compare, CompareOperator, CompareTarget, DeleteOp, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue,
-    RangeOp, Txn,
+    Compare, CompareOperator, CompareTarget, DeleteOp, KeyMeta, KeyRange, LeaseId, Op, PutLease, PutOp,
+    PutValue, RangeOp, ReadRevision, SortOrder, Txn,
 };
-use partition::{BatchLimits, Settings, TxnFailure};
+use partition::{BatchLimits, ReadFailure, Settings, TxnFailure};
 
-use crate::common::{Machine, USER, delete_op, key, put, put_op, retentive};
+use crate::common::{Machine, USER, delete_op, key, put, put_op, retentive, space};
 
 async fn with_keys(count: usize, value: &str) -> Machine {
     let machine = Machine::start(retentive()).await;
@@ -92,11 +93,15 @@ async fn a_batch_ends_when_values_that_are_kept_have_filled_it() {
     let done = join_all((0..30).map(|_| machine.txn(Txn::only(keeps("k"))))).await;
     let revisions: Vec<_> = done.into_iter().map(|done| done.unwrap().revision.get()).collect();
     assert_eq!(revisions, Vec::from_iter(3..33));
-    let changes = machine.slots(USER).await.into_iter().map(|(_, record)| match record.body {
-        Body::Changes(changes) => changes.len(),
-        _ => 0,
+    assert_eq!(changes_of_batches(&machine).await.into_iter().max(), Some(4));
+}
+
+async fn changes_of_batches(machine: &Machine) -> Vec<usize> {
+    let changes = machine.slots(USER).await.into_iter().filter_map(|(_, record)| match record.body {
+        Body::Changes(changes) => Some(changes.len()),
+        _ => None,
     });
-    assert_eq!(changes.max(), Some(4));
+    changes.collect()
 }
 
 /// One whose transactions may name a thousand keys.
@@ -176,4 +181,31 @@ async fn no_more_is_read_of_an_answer_that_is_too_large_to_be_sent() {
     let success = vec![Op::Txn(Txn { success: reads, ..Txn::default() }); 64];
     let answered = machine.txn(Txn { success, ..Txn::default() }).await.map(drop);
     assert!(matches!(answered, Err(TxnFailure::AnswerTooLarge(read)) if read >> 20 == 2048), "{answered:?}");
+}
+
+/// The index only says that the values are that long, so that the test needs no such memory.
+#[tokio::test]
+async fn values_that_no_answer_can_hold_are_not_read() {
+    let machine = with_keys(3, "").await;
+    let mut batch = Batch::new();
+    for (key, meta) in machine.engine_view().index().await {
+        let record_key = space().index_key(key.as_slice());
+        batch.put(
+            record_key.clone(),
+            space().encode_index(&record_key, &KeyMeta { value_len: 1 << 30, ..meta }),
+        );
+    }
+    machine.engine.commit(batch).await.unwrap();
+    let machine = machine.restart().await;
+    let (view, all) =
+        (machine.store.keys.view(ReadRevision::Latest).await.unwrap(), RangeOp::of(KeyRange::all()));
+    assert_eq!(view.list(&all).await.err(), Some(ReadFailure::TooLarge(2 << 30)), "nor are further keys");
+    let backwards = RangeOp { order: SortOrder::Descend, ..all.clone() };
+    assert_eq!(view.range(&backwards).await, Err(ReadFailure::TooLarge(3 << 30)));
+    view.range(&RangeOp { keys_only: true, ..all.clone() }).await.unwrap();
+    view.range(&RangeOp { limit: 1, ..backwards }).await.unwrap();
+    for op in [Op::Range(all), Op::Delete(DeleteOp { range: KeyRange::all(), return_previous: true })] {
+        assert_eq!(machine.txn(Txn::only(op)).await, Err(TxnFailure::AnswerTooLarge(3 << 30)));
+    }
+    assert_eq!(machine.store.keys.key_count(), 0);
 }

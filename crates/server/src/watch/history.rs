@@ -66,7 +66,9 @@ fn history_error(failure: ReadFailure) -> HistoryError {
     match failure {
         ReadFailure::Compacted(compacted) => HistoryError::Compacted(compacted),
         ReadFailure::Corrupt(reason) => HistoryError::Corrupt(reason),
-        ReadFailure::FutureRevision => HistoryError::Unavailable(failure.to_string()),
+        ReadFailure::FutureRevision | ReadFailure::TooLarge(_) => {
+            HistoryError::Unavailable(failure.to_string())
+        }
         ReadFailure::Unavailable(reason) | ReadFailure::Closed(reason) => HistoryError::Unavailable(reason),
     }
 }

@@ -104,7 +104,8 @@ impl Client {
                 self.plan.weather.unreadable > 0 || self.plan.leader_lease.is_some()
             }
             (ReadFailure::Closed(_), _) => true,
-            (ReadFailure::FutureRevision, ReadRevision::Latest) | (ReadFailure::Corrupt(_), _) => false,
+            (ReadFailure::FutureRevision, ReadRevision::Latest)
+            | (ReadFailure::Corrupt(_) | ReadFailure::TooLarge(_), _) => false,
         };
         self.world.check(holds, || {
             format!("a read at {at:?} failed: {failure:?}; compacted is {compacted}, told was {floor}")
