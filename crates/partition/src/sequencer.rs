@@ -26,14 +26,13 @@ use crate::error::{ReadFailure, TxnFailure};
 use crate::evaluate::{Leases, Pending};
 use crate::log_writer::AppendError;
 use crate::numbering::Numbers;
-use crate::open::BatchLimits;
 use crate::source::{Basis, Source};
 use crate::state::{AtHand, Shared};
 use crate::traced::{Step, Traced};
 use crate::values::Found;
 pub use command::Detached;
+use command::may_change;
 pub(crate) use command::{Command, Done, Evaluated, Reply};
-use command::{changes_of, may_change};
 pub(crate) use reach::{Reach, SendAgain};
 
 /// A batch takes at most this many transactions: enough to share an fsync among all that wait, few enough that the
@@ -144,33 +143,26 @@ impl Sequencer {
         }
     }
 
-    /// What is there, up to a batch: with at most about twice `changes_max` changes.
+    /// What is there, up to a batch. How many keys it changes shows only when it is evaluated.
     fn gather(&self, first: Command, commands: &mut mpsc::Receiver<Command>) -> Vec<Command> {
-        let BatchLimits { changes_max, bytes_max, .. } = self.shared.batch;
-        // Where there is no limit, a range must not end the batch: those behind it would wait for a commit more.
-        let of_range = if changes_max == usize::MAX { 1 } else { changes_max };
-        let (mut weight_bytes, mut changes) = self.weigh(&first, of_range);
+        let mut weight_bytes = self.weigh(&first);
         let mut gathered = Vec::with_capacity(BATCH_TXNS_MAX.min(1 + commands.len()));
         gathered.push(first);
-        while gathered.len() < BATCH_TXNS_MAX && weight_bytes < bytes_max && changes < changes_max {
+        while gathered.len() < BATCH_TXNS_MAX && weight_bytes < self.shared.batch.bytes_max {
             let Ok(command) = commands.try_recv() else { break };
-            let (more_bytes, more_changes) = self.weigh(&command, of_range);
-            weight_bytes += more_bytes;
-            changes = changes.saturating_add(more_changes);
+            weight_bytes += self.weigh(&command);
             gathered.push(command);
         }
         gathered
     }
 
-    /// About how many bytes a command adds to a batch, and how many keys it changes at most; of a range that it deletes nobody
-    /// knows yet, and `of_range` counts.
-    fn weigh(&self, command: &Command, of_range: usize) -> (usize, usize) {
+    /// About how many bytes a command adds to a batch.
+    fn weigh(&self, command: &Command) -> usize {
         match command {
-            Command::Txn(txn, reply) => (reply.weight_bytes, changes_of(txn, of_range)),
+            Command::Txn(_, reply) => reply.weight_bytes,
             // By the keys that are there: most leases have far fewer than may be deleted at a time.
             Command::DeleteAttached(lease, count, reply) => {
-                let keys = self.attached(*lease, *count);
-                (reply.weight_bytes + keys * DETACHED_KEY_BYTES, keys)
+                reply.weight_bytes + self.attached(*lease, *count) * DETACHED_KEY_BYTES
             }
         }
     }

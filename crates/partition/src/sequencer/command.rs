@@ -119,18 +119,6 @@ impl Command {
     }
 }
 
-pub(super) fn changes_of(txn: &Txn, of_range: usize) -> usize {
-    let ops = txn.success.iter().chain(&txn.failure);
-    let changes = ops.map(|op| match op {
-        Op::Range(_) => 0,
-        Op::Put(put) => changes_for(&put.key),
-        Op::Delete(delete) if delete.range.is_single() => 1,
-        Op::Delete(_) => of_range,
-        Op::Txn(nested) => changes_of(nested, of_range),
-    });
-    changes.fold(0, usize::saturating_add)
-}
-
 pub(super) fn may_change(txn: &Txn) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         Op::Range(_) => false,

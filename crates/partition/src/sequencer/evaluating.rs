@@ -24,12 +24,14 @@ const NEEDED_BYTES_MAX: usize = 256 << 20;
 const LOOKED_AT_KEY_BYTES: usize = 200;
 
 impl Sequencer {
-    /// Evaluates commands until the round has grown by as much as a batch takes. Answers the others.
+    /// Evaluates commands until the round has grown by as much as a batch takes: to less than twice `changes_max`. Answers the others.
     pub(super) async fn evaluate_all(&mut self, commands: Vec<Command>, round: &mut Round) -> Vec<Command> {
-        let mut commands = commands.into_iter();
+        let (mut commands, mut changes) = (commands.into_iter(), 0);
         for command in commands.by_ref() {
+            let before = round.pending.len();
             self.evaluate(command, round).await;
-            if round.grown_bytes >= self.shared.batch.bytes_max {
+            changes += changes_in(round.pending.get(before..).unwrap_or_default());
+            if round.grown_bytes >= self.shared.batch.bytes_max || changes >= self.shared.batch.changes_max {
                 break;
             }
         }
@@ -196,10 +198,15 @@ fn within(
     index: &mut Index,
 ) -> Result<Evaluation, NotEvaluated> {
     let Ok(Evaluation { pending, .. }) = &evaluated else { return evaluated };
-    let changes = pending.iter().map(|pending| changes_for(&pending.change.key)).sum();
+    let changes = changes_in(pending);
     if changes <= changes_max {
         return evaluated;
     }
     take_back(pending, index);
     Err(NotEvaluated::Failed(TxnFailure::TooLarge(changes, changes_max)))
+}
+
+/// What these count for against `changes_max`.
+fn changes_in(pending: &[Pending]) -> usize {
+    pending.iter().map(|pending| changes_for(&pending.change.key)).sum()
 }

@@ -104,6 +104,18 @@ async fn changes_of_batches(machine: &Machine) -> Vec<usize> {
     changes.collect()
 }
 
+#[tokio::test]
+async fn deletions_of_ranges_share_a_batch_until_the_keys_that_they_meet_have_filled_it() {
+    let batch = BatchLimits { changes_max: 4, ..BatchLimits::default() };
+    let machine = Machine::start(Settings { batch, ..retentive() }).await;
+    let delete =
+        |end| Txn::only(Op::Delete(DeleteOp { range: KeyRange::below(end), return_previous: false }));
+    join_all(puts(10).into_iter().map(|put| machine.txn(Txn::only(put)))).await;
+    assert_eq!(changes_of_batches(&machine).await, [4, 4, 2]);
+    join_all(["1", "2", "3", "6", "7", "9"].map(|end| machine.txn(delete(end)))).await;
+    assert_eq!(changes_of_batches(&machine).await[3..], [6, 3]);
+}
+
 /// One whose transactions may name a thousand keys.
 async fn frugal() -> Machine {
     let batch = BatchLimits { keys_named_max: 1000, ..BatchLimits::default() };
