@@ -31,6 +31,12 @@ const FREE_PEER_PORT: &str = "--listen-peer-urls=http://127.0.0.1:0";
 
 /// A server on the cluster, and a connection to it.
 async fn serve(cluster: &Cluster) -> (Program, Channel) {
+    let (server, address) = start(cluster).await;
+    (server, connect(&address).await)
+}
+
+/// A server on the cluster that is ready, and its address.
+async fn start(cluster: &Cluster) -> (Program, String) {
     let mut server = Program::start(&[
         FREE_PORT,
         FREE_PEER_PORT,
@@ -40,7 +46,7 @@ async fn serve(cluster: &Cluster) -> (Program, Channel) {
     ]);
     let address = server.address();
     ready(&address).await;
-    (server, connect(&address).await)
+    (server, address)
 }
 
 /// Waits until the server is ready: it leads as soon as it has seen that nobody else does.
@@ -65,13 +71,14 @@ async fn with_identity(cluster: &Cluster, identity: Identity) -> (TikvEngine, Ke
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_does_not_come_back_to_another_store_than_it_had() {
     let cluster = Cluster::start();
-    let (mut asleep, _) = serve(&cluster).await;
+    let (mut asleep, address) = start(&cluster).await;
     asleep.signal(Signal::STOP);
     with_identity(&cluster, Identity { format: FORMAT, cluster_id: 0xabc }).await;
     let _next = serve(&cluster).await;
     asleep.signal(Signal::CONT);
-    let (code, log) = asleep.wait();
-    assert!(code == Some(1) && log.contains("is expected here, and there is the store abc"), "{log}");
+    // Nor does it end: whoever starts it again would not tell it which store it had.
+    asleep.log_line("is expected here, and there is the store abc");
+    assert_eq!((http(&address, "/livez").0, http(&address, "/readyz").0), (200, 503));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use base::Failure;
+use partition::OpenFailure;
 use server::while_waiting;
 use thiserror::Error;
 use tracing::{info, warn};
@@ -21,7 +22,7 @@ use crate::traces::{FLUSH_TIME_MAX, Traces, TracesError};
 use crate::{STOP_TIME_MAX, log, raise_open_files};
 use comeback::{Comeback, Return};
 
-/// The pause before a server that comes back reads files again that it could not use.
+/// The pause before a server that comes back looks again for its files, or its store.
 const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How long the runtime waits for blocking work that nobody waits for any more.
 const LEFTOVERS_TIME_MAX: Duration = Duration::from_millis(100);
@@ -137,7 +138,8 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
     }
 }
 
-/// Builds a server. One that comes back waits for files of the engine that it cannot use at the moment: they were right before.
+/// Builds a server. One that comes back waits for files of the engine that it cannot use at the moment: they were right before. And
+/// for its store: were it to end, it would be started again without knowing which one that is, and found an empty one for its clients.
 async fn build(
     sockets: &Sockets,
     config: &Config,
@@ -145,13 +147,19 @@ async fn build(
     comeback: &Comeback,
 ) -> Result<App, StartError> {
     loop {
-        match App::build_on(sockets, config, world.clone(), comeback.past()).await {
-            Err(error @ StartError::Engine(_)) if !comeback.is_first() => {
-                warn!(%error, "this server cannot come back yet");
-                alive_for(READ_AGAIN_AFTER, "its files cannot be used", sockets, comeback, world).await;
-            }
+        let error = match App::build_on(sockets, config, world.clone(), comeback.past()).await {
+            Err(error) if !comeback.is_first() => error,
             built => return built,
-        }
+        };
+        let why = match error {
+            StartError::Engine(_) => "its files cannot be used",
+            StartError::Store {
+                source: OpenFailure::OtherStore { .. } | OpenFailure::Unfinished, ..
+            } => "its store is not there",
+            _ => return Err(error),
+        };
+        warn!(%error, "this server cannot come back yet");
+        alive_for(READ_AGAIN_AFTER, why, sockets, comeback, world).await;
     }
 }
 
