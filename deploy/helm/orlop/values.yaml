@@ -59,7 +59,8 @@ clusterDomain: cluster.local
 
 # For how long a server that has started does not count as ready, so that an update or a drain waits before it takes the next one.
 # Longer than the cluster's DNS remembers an address (30 s as kubeadm sets CoreDNS up), or a server that the others do not find yet
-# may be the next leader. It serves under its own name meanwhile, but not behind the service. A single server does not wait.
+# may be the next leader. It serves under its own name meanwhile, but not behind the service. A single server does not wait,
+# so a change of `replicas` to or from 1 restarts it.
 readinessDelaySeconds: 35
 
 # Memory: all keys are in it, the values' cache and the history (64 and 80 MiB, flags --cache-bytes and --history-bytes), and
