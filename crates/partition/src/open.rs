@@ -2,18 +2,19 @@
 
 mod candidate;
 mod loading;
+mod settling;
 mod takeover;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, PlantedBug, Random, Supervisor, is_planted};
-use engine::{Batch, CommitError, Engine, KeySpan, Snapshot};
+use engine::{Batch, CommitError, Engine, Snapshot};
+use layout::KeySpace;
 use layout::log::{Body, Epoch, Incarnation, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::{FORMAT, Identity, Leader, UNFINISHED};
-use layout::{KeySpace, Span};
-use model::{KeyRange, Revision};
+use model::Revision;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
@@ -349,57 +350,6 @@ impl Opening {
     /// As whom this process takes partitions over.
     pub(crate) fn owner(&self) -> Incarnation {
         self.owner
-    }
-
-    /// Ends what other processes have begun and not ended in `spans`, dead or alive: the lock on the next slot of a log
-    /// would hold up even looking for its end.
-    async fn settle(&self, spans: impl IntoIterator<Item = Span>) -> Result<(), ReadFailure> {
-        if is_planted(PlantedBug::TakeoverUnsettled) {
-            return Ok(());
-        }
-        let spans = spans.into_iter().map(|Span { start, end }| KeySpan { start, end: Some(end) });
-        Ok(self.world.engine.settle(&spans.collect::<Vec<_>>()).await?)
-    }
-
-    /// As [`Opening::settle`], in the log of one partition: what the rest of a batch looks like depends on its slot alone.
-    pub(crate) async fn settle_log(&self, partition: PartitionId) -> Result<(), ReadFailure> {
-        self.settle([self.settings.space.log_span(partition, Slot(0))]).await
-    }
-
-    /// The logs, and what is written about them: all that is read before a takeover.
-    fn logs(&self) -> Span {
-        let space = &self.settings.space;
-        Span { start: space.all_records().start, end: space.index_span().start }
-    }
-
-    /// As [`Opening::settle`], in all that a leader begins with but the system partition's log: this process writes there
-    /// meanwhile.
-    async fn settle_inheritance(&self) -> Result<(), ReadFailure> {
-        let space = &self.settings.space;
-        let (logs, own) = (self.logs(), space.log_span(PartitionId::SYSTEM, Slot(0)));
-        self.settle([
-            Span { start: logs.start, end: own.start },
-            Span { start: own.end, end: logs.end },
-            space.system_span(),
-        ])
-        .await
-    }
-
-    /// As [`Opening::settle`], in what clients have written to `range`, for `time_max` at most. What is left holds up who meets it
-    /// until its time is over; to wait for a region that nobody leads would hold up everybody.
-    pub(crate) async fn settle_keys(&self, range: &KeyRange, time_max: Duration) {
-        let space = &self.settings.space;
-        let keys = [space.index_span_of(range), space.object_span(range)];
-        let clock = &self.world.clock;
-        let left = tokio::select! {
-            // What is done counts.
-            biased;
-            settled = self.settle(keys) => settled.err().map(|failure| failure.to_string()),
-            () = clock.sleep_until(clock.now() + time_max) => Some("it takes too long".to_owned()),
-        };
-        if let Some(reason) = left {
-            warn!(reason, "an owner before may have left locks behind, which end by themselves");
-        }
     }
 
     /// Looks at the clock, then at the store.

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tracing::info;
 
 use super::loading::{Inherited, Loaded};
-use super::takeover::Taken;
+use super::takeover::{Lead, Taken};
 use super::{OpenFailure, Opening, Settings, Store, World};
 use crate::assignments::{Assignments, Office};
 use crate::commands::Commands;
@@ -208,16 +208,16 @@ impl Candidate {
         not_before: Duration,
     ) -> Result<((Taken, LogWriter), Promoted, Vec<Slot>), OpenFailure> {
         let opening = &self.opening;
-        let system = opening.lead(&self.replica, not_before).await?;
-        let mut log = opening.pen(PartitionId::SYSTEM, &system);
+        let lead = opening.lead(&self.replica, not_before).await?;
+        let mut log = opening.pen(PartitionId::SYSTEM, &lead.system);
         // Loading may take longer than a lease: others must see meanwhile that somebody is there.
         let (promoted, beats) =
-            opening.beat_during(self.promote(&system), &mut log, system.record.epoch).await?;
-        Ok(((system, log), promoted, beats))
+            opening.beat_during(self.promote(&lead), &mut log, lead.system.record.epoch).await?;
+        Ok(((lead.system, log), promoted, beats))
     }
 
     /// Takes the user keys over at the leader's term, and makes sure that all that was done to them is known here.
-    async fn promote(&self, system: &Taken) -> Result<Promoted, OpenFailure> {
+    async fn promote(&self, Lead { system, was_released }: &Lead) -> Result<Promoted, OpenFailure> {
         let opening = &self.opening;
         // What this process owns for another one is given back before it is taken over.
         self.owned.close().await;
@@ -228,8 +228,11 @@ impl Candidate {
             opening.patiently(|| opening.inherit(system, &users)).await
         };
         let settle_keys = async {
-            if let Some(lease) = opening.leadership.lease() {
-                opening.settle_keys(&KeyRange::all(), lease.length).await;
+            match opening.leadership.lease() {
+                // As a rule it has left nothing, and a hand-over must not take longer with the size of the store.
+                Some(lease) if *was_released => opening.settle_index(&KeyRange::all(), lease.length).await,
+                Some(lease) => opening.settle_keys(&KeyRange::all(), lease.length).await,
+                None => {}
             }
         };
         let (inherited, ()) = tokio::join!(inherit, settle_keys);

@@ -55,13 +55,20 @@ pub(crate) struct Taken {
     pub(crate) record: LogRecord,
 }
 
+/// The system partition, when this process has taken it over.
+pub(super) struct Lead {
+    pub(super) system: Taken,
+    /// Whether the leader before has given it up in order.
+    pub(super) was_released: bool,
+}
+
 impl Opening {
     /// Takes the system partition over, at the next epoch, which is the term.
     ///
     /// With a lease a whole one of silence comes before each try: after a conflict somebody is there after all. Who could
     /// not tell what others have done must not lead: whether `replica` can be brought to the end of the log is found out
     /// before.
-    pub(super) async fn lead(&self, replica: &Replica, not_before: Duration) -> Result<Taken, OpenFailure> {
+    pub(super) async fn lead(&self, replica: &Replica, not_before: Duration) -> Result<Lead, OpenFailure> {
         let mut tries = 0;
         loop {
             let (last, before) = match self.leadership.lease() {
@@ -91,9 +98,9 @@ impl Opening {
                     self.newest(PartitionId::SYSTEM, Slot(0)).await?
                 }
             };
-            let epoch = Epoch(before.epoch.0 + 1);
-            if let Some(taken) = self.try_take_over(PartitionId::SYSTEM, (last, before), epoch).await? {
-                return Ok(taken);
+            let (epoch, was_released) = (Epoch(before.epoch.0 + 1), before.body == Body::Released);
+            if let Some(system) = self.try_take_over(PartitionId::SYSTEM, (last, before), epoch).await? {
+                return Ok(Lead { system, was_released });
             }
         }
     }

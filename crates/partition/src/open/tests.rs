@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use base::{ManualClock, SeededRandom, Shutdown};
 use bytes::Bytes;
 use engine::fault::{CommitFault, Delay, FaultEngine, ReadFault};
-use engine::{MemoryEngine, ReadError, Scan, ScanPage, Usage};
+use engine::{KeySpan, MemoryEngine, ReadError, Scan, ScanPage, Usage};
 use model::{Key, KeyMeta, KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue, Txn};
 use tokio::sync::Barrier;
 
@@ -156,12 +156,26 @@ fn a_time_in_which_nobody_could_look_is_no_silence_of_the_leader() {
 }
 
 #[tokio::test]
-async fn a_region_of_objects_without_a_leader_holds_up_no_takeover() {
-    let unled = Some(KeySpace::default().object_key(b"k", Revision::FIRST));
+async fn a_region_of_the_index_without_a_leader_holds_up_no_takeover() {
+    let unled = Some(KeySpace::default().index_key(b"k"));
     let engine = Arc::new(Troubled { unled, ..Troubled::default() });
     let store =
         engine.within(2 * LEASE.length, Store::open(engine.world(1), leased())).await.unwrap().unwrap();
     assert!(*store.leading().borrow());
+}
+
+/// Or thousands of regions, which take as long.
+#[tokio::test]
+async fn a_region_of_objects_without_a_leader_holds_up_a_takeover_little_and_a_hand_over_not_at_all() {
+    let unled = Some(KeySpace::default().object_key(b"k", Revision::FIRST));
+    let engine = Arc::new(Troubled { unled, ..Troubled::default() });
+    for (seed, millis) in [(1, 300), (2, 50)] {
+        let world = engine.world(seed);
+        let supervisor = world.supervisor.clone();
+        engine.within(Duration::from_millis(millis), Store::open(world, leased())).await.unwrap().unwrap();
+        supervisor.shutdown().begin();
+        assert!(supervisor.drain(Duration::from_secs(60)).await);
+    }
 }
 
 /// A candidate beside a leader that writes nothing any more: its clock stands still.

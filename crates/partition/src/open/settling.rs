@@ -1,0 +1,80 @@
+//! Ending what other processes have left under way in the engine, for who takes over from them.
+
+use std::time::Duration;
+
+use base::{PlantedBug, is_planted};
+use engine::KeySpan;
+use layout::Span;
+use layout::log::{PartitionId, Slot};
+use model::KeyRange;
+use tracing::{info, warn};
+
+use super::Opening;
+use crate::error::ReadFailure;
+
+/// For how long objects are searched for locks while nobody can write. They are nearly all of a store's regions, and a lock there holds
+/// somebody up only if its batch has reached neither the log nor the index: else that is decided by now.
+const OBJECTS_TIME_MAX: Duration = Duration::from_millis(250);
+
+impl Opening {
+    /// Ends what other processes have begun and not ended in `spans`, dead or alive: the lock on the next slot of a log
+    /// would hold up even looking for its end.
+    pub(super) async fn settle(&self, spans: impl IntoIterator<Item = Span>) -> Result<(), ReadFailure> {
+        if is_planted(PlantedBug::TakeoverUnsettled) {
+            return Ok(());
+        }
+        let spans = spans.into_iter().map(|Span { start, end }| KeySpan { start, end: Some(end) });
+        Ok(self.world.engine.settle(&spans.collect::<Vec<_>>()).await?)
+    }
+
+    /// As [`Opening::settle`], in the log of one partition: what the rest of a batch looks like depends on its slot alone.
+    pub(crate) async fn settle_log(&self, partition: PartitionId) -> Result<(), ReadFailure> {
+        self.settle([self.settings.space.log_span(partition, Slot(0))]).await
+    }
+
+    /// The logs, and what is written about them: all that is read before a takeover.
+    pub(super) fn logs(&self) -> Span {
+        let space = &self.settings.space;
+        Span { start: space.all_records().start, end: space.index_span().start }
+    }
+
+    /// As [`Opening::settle`], in all that a leader begins with but the system partition's log: this process writes there
+    /// meanwhile.
+    pub(super) async fn settle_inheritance(&self) -> Result<(), ReadFailure> {
+        let space = &self.settings.space;
+        let (logs, own) = (self.logs(), space.log_span(PartitionId::SYSTEM, Slot(0)));
+        self.settle([
+            Span { start: logs.start, end: own.start },
+            Span { start: own.end, end: logs.end },
+            space.system_span(),
+        ])
+        .await
+    }
+
+    /// As [`Opening::settle`], in what clients have written to `range`, for `time_max` at most. What is left holds up who meets it
+    /// until its time is over; to wait for a region that nobody leads would hold up everybody.
+    pub(crate) async fn settle_keys(&self, range: &KeyRange, time_max: Duration) {
+        let objects =
+            self.settle_within(self.settings.space.object_span(range), time_max.min(OBJECTS_TIME_MAX));
+        if let ((), Err(reason)) = tokio::join!(self.settle_index(range, time_max), objects) {
+            info!(reason, "not all objects were searched for locks, as in any large store");
+        }
+    }
+
+    /// As [`Opening::settle_keys`], without the objects.
+    pub(super) async fn settle_index(&self, range: &KeyRange, time_max: Duration) {
+        if let Err(reason) = self.settle_within(self.settings.space.index_span_of(range), time_max).await {
+            warn!(reason, "an owner before may have left locks behind, which end by themselves");
+        }
+    }
+
+    async fn settle_within(&self, span: Span, time_max: Duration) -> Result<(), String> {
+        let clock = &self.world.clock;
+        tokio::select! {
+            // What is done counts.
+            biased;
+            settled = self.settle([span]) => settled.map_err(|failure| failure.to_string()),
+            () = clock.sleep_until(clock.now() + time_max) => Err("it takes too long".to_owned()),
+        }
+    }
+}
