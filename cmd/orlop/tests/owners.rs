@@ -297,7 +297,8 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
         costs.sort();
         let (_, median) = costs.swap_remove(costs.len() / 2);
         // All of its records lie in one region.
-        assert_eq!(median, ["KvPrewrite", "KvCommit"].map(|call| (call.to_owned(), 1)).into(), "{key}");
+        let expected = [("KvPrewrite", 1), ("KvCommit", 1), ("BatchCommands", 2)];
+        assert_eq!(median, expected.map(|(call, count)| (call.to_owned(), count)).into(), "{key}");
     }
 }
 

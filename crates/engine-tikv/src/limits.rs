@@ -43,11 +43,15 @@ pub(crate) const TIKV_RECORD_KEY_BYTES_MAX: usize = 3600;
 pub(crate) const TIKV_BATCH_BYTES_MAX: usize = 512 << 10;
 /// Keys and values in one request of a transaction, beyond the first. Each becomes one entry of its region's Raft log.
 pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
-/// Requests of one transaction that are under way.
-pub(crate) const PARTS_AT_ONCE_MAX: usize = 16;
+/// Requests in one message to a store: `max-batch-size` of client-go.
+pub(crate) const BUNDLE_PARTS_MAX: usize = 128;
+/// Messages of one transaction that are under way.
+pub(crate) const MESSAGES_AT_ONCE_MAX: usize = 16;
+/// Streams of commands to a store, idle ones too. It takes 1,024 on a connection (server.grpc-concurrent-stream).
+pub(crate) const STORE_STREAMS_MAX: usize = 512;
 /// Transactions whose secondary keys are being committed behind their answers. Of more, the locks stay until somebody meets them.
 pub(crate) const COMMITS_BEHIND_MAX: usize = 4096;
-/// Tasks that wake the followers of regions, each with [`PARTS_AT_ONCE_MAX`] requests to a store at a time.
+/// Tasks that wake the followers of regions, each with [`MESSAGES_AT_ONCE_MAX`] requests to a store at a time.
 pub(crate) const WAKINGS_MAX: usize = 16;
 /// How long one of them goes on.
 pub(crate) const WAKE_TIME_MAX: Duration = Duration::from_secs(10);

@@ -8,6 +8,7 @@
 )]
 
 mod answers;
+mod bundles;
 mod clock;
 mod cluster;
 mod conformance;

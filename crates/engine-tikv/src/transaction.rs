@@ -6,8 +6,10 @@
 //! of errors are still those of `tikv-client`.
 
 mod messages;
+mod parts;
 mod pauses;
 mod routes;
+mod store;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +26,12 @@ use tracing::debug;
 use self::messages::{
     BatchRollbackRequest, CommitRequest, Exempt, Mutation, PrewriteRequest, Step, mutations_of,
 };
+use self::parts::{Part, bundled, size};
 use self::pauses::Pauses;
-use self::routes::{Route, Routes};
+use self::routes::{Open, Routes};
 use crate::error::{busy, is_disk_full, is_entry_too_large, text};
 use crate::limits::{
-    COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, PART_BYTES_MAX, PARTS_AT_ONCE_MAX,
-    SAFE_AGE_MAX,
+    COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, MESSAGES_AT_ONCE_MAX, SAFE_AGE_MAX,
 };
 use crate::pd::Pd;
 use crate::shared::age;
@@ -77,12 +79,6 @@ struct Sender {
     all: Transactions,
     client: TransactionClient,
     start: Timestamp,
-}
-
-/// What goes to a store in one request.
-struct Part<'m> {
-    route: Route,
-    mutations: Vec<&'m Mutation>,
 }
 
 /// Why a part is not known to be carried out.
@@ -201,13 +197,13 @@ impl Transaction {
             let candidates: Vec<_> = primary.iter().chain(secondaries.iter().skip(first)).collect();
             let part = Part::take(route, &mut candidates.as_slice());
             let neighbours = first..first + part.mutations.len() - primary.len();
-            match self.sender.send(commit, part, Exempt::default()).await {
-                Ok(()) => {
+            match self.sender.send(commit, vec![part], Exempt::default()).await.pop() {
+                None => {
                     secondaries.drain(neighbours);
                     return Ok(secondaries);
                 }
-                Err((_, Setback::Lasting(error))) => return Err(error),
-                Err((_, Setback::Passing(_) | Setback::Cleared)) => {}
+                Some((_, Setback::Lasting(error))) => return Err(error),
+                Some((_, Setback::Passing(_) | Setback::Cleared)) => {}
             }
         }
         self.sender.carry_out(commit, primary, UNLOCKING).await.map(|()| secondaries)
@@ -275,26 +271,23 @@ impl Sender {
         mutations: Vec<&'m Mutation>,
         exempt: Exempt,
     ) -> Vec<(Vec<&'m Mutation>, Setback)> {
-        let (mut sends, mut open, mut rest) = (Vec::new(), Vec::new(), mutations.as_slice());
+        let (mut parts, mut open, mut rest) = (Vec::new(), Vec::new(), mutations.as_slice());
         while let Some(first) = rest.first() {
             match self.all.routes.of(&first.key).await {
-                Ok(route) => sends.push(self.send(step, Part::take(route, &mut rest), exempt)),
+                Ok(route) => parts.push(Part::take(route, &mut rest)),
                 // PD is asked no more in this round: it may take long to fail each time.
                 Err(error) => {
-                    let (parts, unrouted) = match S::UNLOCKS {
+                    let (routed, unrouted) = match S::UNLOCKS {
                         true => self.by_known_routes(rest),
                         false => (Vec::new(), rest.to_vec()),
                     };
-                    sends.extend(parts.into_iter().map(|part| self.send(step, part, exempt)));
+                    parts.extend(routed);
                     open.push((unrouted, Setback::Passing(Error::StringError(error.to_string()))));
                     break;
                 }
             }
         }
-        let mut sends = stream::iter(sends).buffer_unordered(PARTS_AT_ONCE_MAX);
-        while let Some(sent) = sends.next().await {
-            open.extend(sent.err());
-        }
+        open.extend(self.send(step, parts, exempt).await);
         open
     }
 
@@ -310,20 +303,27 @@ impl Sender {
         (parts, unrouted)
     }
 
+    /// Answers as [`Sender::round`] does.
     async fn send<'m, S: Step>(
         &self,
         step: &S,
-        part: Part<'m>,
+        parts: Vec<Part<'m>>,
         exempt: Exempt,
-    ) -> Result<(), (Vec<&'m Mutation>, Setback)> {
-        let setback = match self.all.routes.send(&part.route, step, &part.mutations, exempt).await {
-            Ok(objections) if objections.is_empty() => return Ok(()),
+    ) -> Vec<(Vec<&'m Mutation>, Setback)> {
+        let sends = bundled(parts).into_iter().map(|bundle| self.all.routes.send(step, bundle, exempt));
+        let open = stream::iter(Vec::from_iter(sends)).buffer_unordered(MESSAGES_AT_ONCE_MAX).concat().await;
+        let setbacks = Vec::from_iter(open.into_iter().map(|open| self.setback::<S>(open)));
+        stream::iter(setbacks).buffer_unordered(MESSAGES_AT_ONCE_MAX).collect().await
+    }
+
+    async fn setback<'m, S: Step>(&self, (mutations, said): Open<'m>) -> (Vec<&'m Mutation>, Setback) {
+        let setback = match said {
             Ok(objections) => self.resolve(objections).await,
             Err(error) if is_entry_too_large(&error) => Setback::Lasting(error),
             Err(error) if is_disk_full(&error) && !S::WAITS_FOR_SPACE => Setback::Lasting(error),
             Err(error) => Setback::Passing(error),
         };
-        Err((part.mutations, setback))
+        (mutations, setback)
     }
 
     /// Where nothing but locks is in the way, those go whose transactions are decided.
@@ -342,24 +342,6 @@ impl Sender {
             Err(error) => Setback::Lasting(error),
         }
     }
-}
-
-impl<'m> Part<'m> {
-    /// Takes the first of `rest`, however large, and those behind it that lie in the region and fit.
-    fn take(route: Route, rest: &mut &[&'m Mutation]) -> Part<'m> {
-        let mut bytes = 0;
-        let fits = |mutation: &&&Mutation| {
-            bytes += size(mutation);
-            bytes <= PART_BYTES_MAX && route.span.contains(&mutation.key)
-        };
-        let (mutations, others) = rest.split_at(rest.iter().take_while(fits).count().max(1));
-        *rest = others;
-        Part { route, mutations: mutations.to_vec() }
-    }
-}
-
-fn size(mutation: &Mutation) -> usize {
-    mutation.key.len() + mutation.value.len()
 }
 
 /// For how long nobody who meets a lock of a transaction of this size takes its owner for dead.

@@ -188,6 +188,7 @@ func (s *Server) newGRPC() *grpc.Server {
 		grpc.MaxRecvMsgSize(receivedBytesMax),
 		grpc.MaxSendMsgSize(sentBytesMax),
 		grpc.UnaryInterceptor(s.faults.intercept),
+		grpc.StreamInterceptor(s.faults.interceptStream),
 	)
 	s.grpc = append(s.grpc, g)
 	return g

@@ -1,4 +1,4 @@
-//! The messages of TiKV's protocol (`kvrpcpb`) for a two-phase commit, with the fields that are used here.
+//! The messages of TiKV's protocol (`kvrpcpb`, `tikvpb`) for a two-phase commit, with the fields that are used here.
 
 use bytes::Bytes;
 use engine::Write;
@@ -90,7 +90,7 @@ pub(super) fn mutations_of(writes: &[Write]) -> Result<Vec<Mutation>, String> {
 
 /// A step of a transaction. It is made once, without keys, and filled in for each part.
 pub(super) trait Step: Message + Clone + 'static {
-    const PATH: &'static str;
+    const NAME: &'static str;
     /// Whether it takes locks away. Then each key that it reaches is a gain, whatever becomes of the others.
     const UNLOCKS: bool = true;
     /// Whether a store that is full is asked again.
@@ -98,6 +98,11 @@ pub(super) trait Step: Message + Clone + 'static {
 
     /// The request for these, which lie in that region.
     fn of(&self, context: Context, mutations: &[&Mutation]) -> Self;
+
+    fn into_command(self) -> Command;
+
+    /// `None` where it is no answer to this step.
+    fn response_in(answer: Answer) -> Option<Response>;
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -119,12 +124,20 @@ pub(super) struct PrewriteRequest {
 }
 
 impl Step for PrewriteRequest {
-    const PATH: &'static str = "/tikvpb.Tikv/KvPrewrite";
+    const NAME: &'static str = "prewrite";
     const UNLOCKS: bool = false;
 
     fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
         let mutations = mutations.iter().copied().cloned().collect();
         PrewriteRequest { context: Some(context), mutations, ..self.clone() }
+    }
+
+    fn into_command(self) -> Command {
+        Command { prewrite: Some(self), ..Command::default() }
+    }
+
+    fn response_in(answer: Answer) -> Option<Response> {
+        answer.prewrite
     }
 }
 
@@ -141,10 +154,18 @@ pub(super) struct CommitRequest {
 }
 
 impl Step for CommitRequest {
-    const PATH: &'static str = "/tikvpb.Tikv/KvCommit";
+    const NAME: &'static str = "commit";
 
     fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
         CommitRequest { context: Some(context), keys: keys(mutations), ..*self }
+    }
+
+    fn into_command(self) -> Command {
+        Command { commit: Some(self), ..Command::default() }
+    }
+
+    fn response_in(answer: Answer) -> Option<Response> {
+        answer.commit
     }
 }
 
@@ -159,12 +180,20 @@ pub(super) struct BatchRollbackRequest {
 }
 
 impl Step for BatchRollbackRequest {
-    const PATH: &'static str = "/tikvpb.Tikv/KvBatchRollback";
+    const NAME: &'static str = "rollback";
     // The prewrite before it has waited, and the next one will.
     const WAITS_FOR_SPACE: bool = false;
 
     fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
         BatchRollbackRequest { context: Some(context), keys: keys(mutations), ..*self }
+    }
+
+    fn into_command(self) -> Command {
+        Command { rollback: Some(self), ..Command::default() }
+    }
+
+    fn response_in(answer: Answer) -> Option<Response> {
+        answer.rollback
     }
 }
 
@@ -195,6 +224,76 @@ pub(super) struct Response {
     pub(super) errors: Vec<ProtoKeyError>,
 }
 
+/// `BatchCommandsRequest`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Commands {
+    #[prost(message, repeated, tag = "1")]
+    commands: Vec<Command>,
+    #[prost(uint64, repeated, tag = "2")]
+    ids: Vec<u64>,
+}
+
+impl Commands {
+    pub(super) const PATH: &str = "/tikvpb.Tikv/BatchCommands";
+
+    /// The id of each is its place.
+    pub(super) fn of(requests: Vec<impl Step>) -> Commands {
+        let (ids, commands) = (0..).zip(requests.into_iter().map(Step::into_command)).unzip();
+        Commands { commands, ids }
+    }
+}
+
+/// One of these.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Command {
+    #[prost(message, optional, tag = "3")]
+    prewrite: Option<PrewriteRequest>,
+    #[prost(message, optional, tag = "4")]
+    commit: Option<CommitRequest>,
+    #[prost(message, optional, tag = "8")]
+    rollback: Option<BatchRollbackRequest>,
+}
+
+/// `BatchCommandsResponse`: to some of the commands, in any order.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Answers {
+    #[prost(message, repeated, tag = "1")]
+    answers: Vec<Answer>,
+    #[prost(uint64, repeated, tag = "2")]
+    ids: Vec<u64>,
+}
+
+impl Answers {
+    /// Puts each response at the place of its command. TiKV answers one that it does not take with nothing at all, which is an error: a
+    /// response with nothing in it says that the command was carried out.
+    pub(super) fn sort_into<S: Step>(self, responses: &mut [Option<Response>]) -> Result<(), String> {
+        for (id, answer) in self.ids.into_iter().zip(self.answers) {
+            let place = usize::try_from(id).ok().and_then(|place| responses.get_mut(place));
+            match (place, S::response_in(answer)) {
+                (Some(place @ None), response @ Some(_)) => *place = response,
+                _ => {
+                    return Err(format!(
+                        "the store's answer {id} is none to a {} that is under way",
+                        S::NAME
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// One of these, or none.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Answer {
+    #[prost(message, optional, tag = "3")]
+    prewrite: Option<Response>,
+    #[prost(message, optional, tag = "4")]
+    commit: Option<Response>,
+    #[prost(message, optional, tag = "8")]
+    rollback: Option<Response>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -206,5 +305,22 @@ mod tests {
         assert_eq!(mutations_of(&writes).unwrap(), [&writes[3], &writes[2]].map(Mutation::from));
         let error = mutations_of(&[Write::Insert("a".into(), "1".into()), put("a", "2")]).unwrap_err();
         assert!(error.contains("once more"), "{error}");
+    }
+
+    #[test]
+    fn only_an_answer_of_its_own_kind_and_id_counts_for_a_command() {
+        let committed = Answer { commit: Some(Response::default()), ..Answer::default() };
+        let locked = Answer { prewrite: Some(Response::default()), ..Answer::default() };
+        let mut responses = [None, None];
+        let mut counts = |id, answer: &Answer| {
+            Answers { answers: vec![answer.clone()], ids: vec![id] }
+                .sort_into::<CommitRequest>(&mut responses)
+                .is_ok()
+        };
+        assert!(counts(1, &committed));
+        for (id, answer) in [(1, &committed), (2, &committed), (0, &locked), (0, &Answer::default())] {
+            assert!(!counts(id, answer), "{id} {answer:?}");
+        }
+        assert_eq!(responses, [None, Some(Response::default())]);
     }
 }

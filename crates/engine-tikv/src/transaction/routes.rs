@@ -7,19 +7,14 @@ use std::sync::Arc;
 
 use futures_util::stream;
 use parking_lot::Mutex;
-use prost::Message;
 use tikv_client::{Error, ProtoKeyError, ProtoRegionError};
 use tokio::sync::{OnceCell, Semaphore};
-use tokio::time::timeout;
-use tonic::Status;
-use tonic::client::Grpc;
-use tonic::codec::{CompressionEncoding, ProstCodec};
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
 
 use super::messages::{Context, Exempt, Mutation, Response, Step};
+use super::parts::Bundle;
+use super::store::Store;
 use crate::error::is_late;
-use crate::limits::{REQUEST_TIME_MAX, STORES_KEPT_MAX, WAKINGS_MAX};
+use crate::limits::{STORES_KEPT_MAX, WAKINGS_MAX};
 use crate::pd::{Located, Pd, PdError, Peer, RegionSpan};
 use crate::region_map::RegionMap;
 
@@ -34,7 +29,10 @@ pub(super) struct Routes {
 }
 
 /// One request makes it, and the others wait for that. They share a failure too, or each would take its time to fail in turn.
-type Connection = Arc<OnceCell<Result<Channel, String>>>;
+type Connection = Arc<OnceCell<Result<Arc<Store>, String>>>;
+
+/// Keys that a step is not known to be carried out for, with what the store says against them. After an error it may be all the same.
+pub(super) type Open<'m> = (Vec<&'m Mutation>, Result<Vec<ProtoKeyError>, Error>);
 
 /// A region and its leader, as they were last heard of.
 #[derive(Clone)]
@@ -42,6 +40,12 @@ pub(super) struct Route {
     pub(super) span: RegionSpan,
     context: Context,
     peers: Arc<[Peer]>,
+}
+
+impl Route {
+    pub(super) fn store_id(&self) -> u64 {
+        self.context.peer.store_id
+    }
 }
 
 /// Without a leader it leads to no store, and is of use only to [wake](Routes::wake) the region.
@@ -82,43 +86,59 @@ impl Routes {
         self.regions.lock().holding(key).map(|(_, route)| route.clone())
     }
 
-    /// Sends one request, and answers what the store says against its keys: nothing if it has carried it out. After an error it may
-    /// have done so all the same.
-    pub(super) async fn send<S: Step>(
+    /// Sends one message. The store has carried the step out for all keys but those that this answers with.
+    pub(super) async fn send<'m>(
         self: &Arc<Self>,
-        route: &Route,
-        step: &S,
-        mutations: &[&Mutation],
+        step: &impl Step,
+        bundle: Bundle<'m>,
         exempt: Exempt,
-    ) -> Result<Vec<ProtoKeyError>, Error> {
-        let id = route.context.peer.store_id;
-        let answered = self.ask(id, S::PATH, step.of(route.context.with(exempt), mutations)).await;
-        let Response { region_error, errors } =
-            answered.inspect_err(|error| self.forget_regions_of(id, error))?;
-        let Some(error) = region_error else { return Ok(errors) };
-        self.correct(route, &error);
-        Err(Error::RegionError(error))
+    ) -> Vec<Open<'m>> {
+        let Bundle { store_id, parts, .. } = bundle;
+        let requests =
+            parts.iter().map(|part| step.of(part.route.context.with(exempt), &part.mutations)).collect();
+        let mut responses = vec![None; parts.len()];
+        let places = &mut responses;
+        let exchange = |store: Arc<Store>| async move {
+            store.send(requests, places).await?;
+            places.iter().flatten().try_for_each(check_store).map_err(Error::RegionError)
+        };
+        let failure = self.ask(store_id, exchange).await.err();
+        let (mut open, mut unanswered) = (Vec::new(), Vec::new());
+        for (part, response) in parts.into_iter().zip(responses) {
+            match response {
+                Some(Response { region_error: Some(error), .. }) => {
+                    self.correct(&part.route, &error);
+                    open.push((part.mutations, Err(Error::RegionError(error))));
+                }
+                Some(Response { errors, .. }) if errors.is_empty() => {}
+                Some(Response { errors, .. }) => open.push((part.mutations, Ok(errors))),
+                None => unanswered.extend(part.mutations),
+            }
+        }
+        if let Some(error) = &failure {
+            self.forget_regions_of(store_id, error);
+        }
+        if !unanswered.is_empty() {
+            open.push((
+                unanswered,
+                Err(failure.unwrap_or_else(|| Error::StringError("no answer".to_owned()))),
+            ));
+        }
+        open
     }
 
-    /// What the store with this id answers. Where it does not, or another one in its place, the next request connects anew.
-    async fn ask(
-        &self,
-        id: u64,
-        path: &'static str,
-        request: impl Message + 'static,
-    ) -> Result<Response, Error> {
-        let store = self.connection(id);
-        let answered = match store.get_or_init(|| self.pd.connect_with_store(id)).await {
-            Ok(channel) => call(channel.clone(), path, request).await,
+    /// Has an exchange with the store of this id. Where that fails, the next one connects anew.
+    async fn ask<F>(&self, id: u64, exchange: impl FnOnce(Arc<Store>) -> F) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), Error>>,
+    {
+        let connection = self.connection(id);
+        let connect = || async { self.pd.connect_with_store(id).await.map(Store::new).map(Arc::new) };
+        let answered = match connection.get_or_init(connect).await {
+            Ok(store) => exchange(store.clone()).await,
             Err(error) => Err(Error::StringError(format!("store {id} of TiKV: {error}"))),
         };
-        let answered = match answered {
-            Ok(Response { region_error: Some(error), .. }) if error.store_not_match.is_some() => {
-                Err(Error::RegionError(error))
-            }
-            answered => answered,
-        };
-        answered.inspect_err(|_| self.forget_connection(id, &store))
+        answered.inspect_err(|_| self.forget_connection(id, &connection))
     }
 
     fn connection(&self, id: u64) -> Connection {
@@ -145,7 +165,7 @@ impl Routes {
 
     /// All that a store led: each of them would find out by itself that it is silent, and then wait for an election of its own.
     fn forget_regions_of(self: &Arc<Self>, id: u64, error: &Error) {
-        let is_led = |route: &Route| route.context.peer.store_id == id;
+        let is_led = |route: &Route| route.store_id() == id;
         let mut regions = self.regions.lock();
         let led: Vec<Route> = regions.values().filter(|route| is_led(route)).cloned().collect();
         regions.retain(|route| !is_led(route));
@@ -164,20 +184,10 @@ impl Routes {
     }
 }
 
-async fn call<Q: Message + 'static>(
-    channel: Channel,
-    path: &'static str,
-    request: Q,
-) -> Result<Response, Error> {
-    let calling = async {
-        // Some versions of TiKV compress whether or not they are asked to.
-        let mut client = Grpc::new(channel).accept_compressed(CompressionEncoding::Gzip);
-        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let path = PathAndQuery::from_static(path);
-        client.unary(tonic::Request::new(request), path, ProstCodec::<Q, Response>::default()).await
-    };
-    match timeout(REQUEST_TIME_MAX, calling).await {
-        Ok(answered) => answered.map(tonic::Response::into_inner).map_err(Error::GrpcAPI),
-        Err(_) => Err(Error::GrpcAPI(Status::deadline_exceeded(format!("no answer to {path} in time")))),
+/// An error when another store has answered in the place of the one that was meant.
+fn check_store(response: &Response) -> Result<(), Box<ProtoRegionError>> {
+    match &response.region_error {
+        Some(error) if error.store_not_match.is_some() => Err(error.clone()),
+        _ => Ok(()),
     }
 }

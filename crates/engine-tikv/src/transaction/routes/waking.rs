@@ -9,11 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt};
+use tikv_client::Error;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Route, Routes};
-use crate::limits::{PARTS_AT_ONCE_MAX, WAKE_TIME_MAX};
+use super::{Route, Routes, check_store};
+use crate::limits::{MESSAGES_AT_ONCE_MAX, WAKE_TIME_MAX};
 use crate::transaction::messages::{Context, GetRequest};
 
 impl Routes {
@@ -58,10 +59,12 @@ impl Routes {
     async fn ask_store(&self, id: u64, requests: Vec<GetRequest>) {
         let mut under_way = FuturesUnordered::new();
         for request in requests {
-            if under_way.len() == PARTS_AT_ONCE_MAX {
+            if under_way.len() == MESSAGES_AT_ONCE_MAX {
                 under_way.next().await;
             }
-            under_way.push(self.ask(id, GetRequest::PATH, request));
+            under_way.push(self.ask(id, |store| async move {
+                check_store(&store.get(request).await?).map_err(Error::RegionError)
+            }));
         }
         under_way.count().await;
     }
