@@ -111,8 +111,9 @@ async fn measure(options: Options) -> Result<(), Error> {
         return Ok(say(&ratios(&rounds))?);
     }
     let (load, processors) = cost::machine();
-    let mut results =
-        Results::new(format!("{scale}{}", if options.tls { ", by TLS" } else { "" }), load, processors);
+    let by_tls = if options.tls { ", by TLS" } else { "" };
+    let on_tikv = options.programs.tikv.unusual();
+    let mut results = Results::new(format!("{scale}{by_tls}{on_tikv}"), load, processors);
     let chosen = scenarios.iter().filter(|scenario| scenario.rows.iter().any(|row| rows.want(row)));
     let mut files = Vec::new();
     for (scenario, round) in scenario::turns(chosen.collect(), &scale) {

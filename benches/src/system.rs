@@ -3,6 +3,7 @@
 mod arguments;
 mod child;
 pub(crate) mod floor;
+mod tikv;
 mod tls;
 
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use crate::connection::{Connection, Endpoint, Error};
 use crate::cost::{self, Cost};
 use crate::requests;
 use child::Child;
+use tikv::{Tikv, TikvOptions};
 use tls::Tls;
 
 /// Where the programs are.
@@ -30,9 +32,8 @@ pub(crate) struct Programs {
     /// The program kine
     #[arg(long, value_name = "FILE", default_value = "target/tools/kine")]
     kine: PathBuf,
-    /// The TiKV server for tests
-    #[arg(long, value_name = "FILE", default_value = "target/tools/tikv-server")]
-    tikv_server: PathBuf,
+    #[command(flatten)]
+    pub(crate) tikv: TikvOptions,
 }
 
 /// One system, by what starts it.
@@ -42,7 +43,7 @@ pub(crate) enum System {
     Floor(usize),
     /// Orlop on its embedded engine, with the keys in so many partitions.
     Orlop(usize),
-    /// Orlop on the TiKV server for tests, by so many processes.
+    /// Orlop on TiKV, by so many processes.
     Tikv(usize),
     /// etcd, one member.
     Etcd,
@@ -156,8 +157,8 @@ pub(crate) struct Running {
     pub(crate) endpoints: Vec<Endpoint>,
     tls: Option<Tls>,
     value_bytes: usize,
-    /// What stores for it, in a process of its own.
-    store: Option<Child>,
+    /// What stores for it, in other processes.
+    store: Option<Tikv>,
     front: Vec<Child>,
 }
 
@@ -262,25 +263,11 @@ impl Running {
 
     /// Starts the store, unless it runs, and says where its PD is.
     pub(crate) async fn tikv_server(&mut self) -> Result<String, Error> {
-        if self.store.is_none() {
-            let data = self.dir.join("tikv").display().to_string();
-            let args = ["--tied".to_owned(), "--data".to_owned(), data];
-            self.store = Some(Child::start(&self.programs.tikv_server, &args, &self.dir, "store")?);
-        }
-        let deadline = SystemClock.now() + START_TIME_MAX;
-        while let Some(store) = &mut self.store {
-            let said: Option<serde_json::Value> =
-                store.output().lines().next().and_then(|line| serde_json::from_str(line).ok());
-            if let Some(pd) = said.as_ref().and_then(|said| said.get("pd")?.as_str()) {
-                return Ok(pd.to_owned());
-            }
-            store.lives()?;
-            if SystemClock.now() > deadline {
-                break;
-            }
-            SystemClock.sleep_until(SystemClock.now() + START_POLL).await;
-        }
-        Err("the TiKV server does not say where its PD is".into())
+        let store = match self.store.take() {
+            Some(store) => store,
+            None => Tikv::start(&self.programs.tikv, &self.dir).await?,
+        };
+        Ok(self.store.insert(store).pd.clone())
     }
 
     /// Waits until every endpoint answers a read.
@@ -351,9 +338,9 @@ impl Running {
         Ok(self.pids().into_iter().map(cost::of).collect::<std::io::Result<_>>()?)
     }
 
-    /// What the process behind them costs, if there is one.
+    /// What the processes behind them cost, if there are any.
     pub(crate) fn store_cost(&self) -> Result<Option<Cost>, Error> {
-        Ok(self.store.as_ref().map(|store| cost::of(store.pid())).transpose()?)
+        Ok(self.store.as_ref().map(|store| cost::of_all(&store.pids())).transpose()?)
     }
 
     /// The bytes on the disk.

@@ -144,7 +144,7 @@ fn page() -> String {
 
 Where a fleet on TiKV ends, by a calculation over measured costs. [A test](../benches/tests/scaling.rs) makes this page of
 [a run of the bench](../benches/results/fleet.json).
-**No fleet of more than 12 servers has run, none on more than one machine, and none was measured [on a real TiKV](tikv.md).**
+**No fleet of more than 12 servers has run, and none on more than one machine.**
 
 ## What an operation costs
 
@@ -198,7 +198,8 @@ and leases alone; reads that are answered by owners instead of the leader.
 
 ## What is assumed
 
-- TiKV and its PD keep up. Their CPU is not in the table.
+- TiKV and its PD keep up. Their CPU is not in the table: [a real one](tikv.md#how-fast) took 100 µs for a create with one replica, and 270 with 1,000 regions.
+- A batch lies in one region. With 1,000 a create took its server a third more.
 - Cores add up: a server with {CORES} of them does {CORES} times what one does. A partition is written by one task at a time.
 - An event is {EVENT_BYTES} bytes of key and value, sent to every server once, however many watchers that has.
 - Passing a batch on costs a follower what sending it costs the leader. That was not measured.

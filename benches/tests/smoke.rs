@@ -211,3 +211,22 @@ async fn what_is_not_there_is_named_before_anything_starts() {
     assert!(!ran.status.success());
     assert!(text(&ran.stderr).contains("no row has the name creation"), "{}", text(&ran.stderr));
 }
+
+#[tokio::test]
+async fn what_a_real_tikv_says_is_the_error_when_it_does_not_start() {
+    let pd = script("pd", "#!/bin/sh\nexec sleep 600\n");
+    let tikv = script("tikv", "#!/bin/sh\necho 'too few open files'\nexit 1\n");
+    let arguments = [
+        "--load=raw/tikv".to_owned(),
+        "--system=tikv-1".to_owned(),
+        format!("--real-pd={}/pd", pd.path().display()),
+        format!("--real-tikv={}/tikv", tikv.path().display()),
+        format!("--dir={}", pd.path().display()),
+    ];
+    let ran = bench(&arguments).await;
+    assert!(
+        !ran.status.success() && text(&ran.stderr).contains("too few open files"),
+        "{}",
+        text(&ran.stderr)
+    );
+}

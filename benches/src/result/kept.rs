@@ -241,6 +241,24 @@ impl Results {
     }
 }
 
+/// Rates and CPU times of fleets on the real TiKV.
+fn on_real_tikv() -> String {
+    let (one, many) = (kept("real"), kept("regions"));
+    let cell = |row, (run, system): (&Results, &str)| {
+        let median = |number: Number| run.spread(row, system, number).map(|cpu| grouped(cpu.median));
+        let of_store = median(|it| it.store_cpu_us).map(|cpu| format!(" + {cpu}")).unwrap_or_default();
+        Some(format!("{}/s, {}{of_store} µs", run.rate(row, system), median(|it| it.server_cpu_us)?))
+    };
+    let line = |&(row, name): &(&'static str, &str)| {
+        let columns = [(&one, "etcd"), (&one, "tikv-1"), (&one, "tikv-3"), (&many, "tikv-1")];
+        std::iter::once(name.to_owned())
+            .chain(columns.map(|column| cell(row, column).unwrap_or_default()))
+            .collect()
+    };
+    let head = ["", "etcd", "1 server", "3 servers", "1 server, 1,000 regions"];
+    markdown(&head.map(String::from), SINGLE[..5].iter().map(line))
+}
+
 #[test]
 fn the_tables_of_the_documents_are_those_of_the_run() {
     let run = kept("default");
@@ -263,6 +281,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
     have([
         ("README.md", with_tables("README.md", &[("speed", run.for_readme())])),
         ("docs/why.md", with_tables("docs/why.md", &[("speed", run.for_why())])),
+        ("docs/tikv.md", with_tables("docs/tikv.md", &[("real", on_real_tikv())])),
         ("docs/performance.md", with_tables("docs/performance.md", &tables)),
         ("docs/bench-rows.md", format!("{all}{}", table(&run).replace("\n### ", "\n## "))),
     ]);

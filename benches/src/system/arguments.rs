@@ -96,7 +96,7 @@ fn kine(endpoint: &Endpoint, data: &Path) -> Result<Vec<String>, Error> {
     ])
 }
 
-fn flag(name: &str, value: impl std::fmt::Display) -> String {
+pub(super) fn flag(name: &str, value: impl std::fmt::Display) -> String {
     format!("--{name}={value}")
 }
 
@@ -107,7 +107,7 @@ fn splits(partitions: u64) -> String {
 }
 
 /// Its port is left in TIME_WAIT: for a minute Linux gives it to nobody who asks for any port, and a server that names it can listen there.
-fn free_address() -> Result<String, Error> {
+pub(super) fn free_address() -> Result<String, Error> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     let _client = TcpStream::connect(address)?;

@@ -53,7 +53,8 @@ impl Child {
     }
 
     pub(super) fn end_of_log(&self) -> String {
-        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        // PD logs to its standard output.
+        let log = self.output() + &fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines.get(lines.len().saturating_sub(LOG_LINES_MAX)..).unwrap_or_default().join("\n")
     }
