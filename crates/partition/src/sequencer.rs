@@ -5,7 +5,7 @@
 //!
 //! Each partition has one, for the transactions that touch no other. One more takes those that touch several: it holds
 //! the logs of all of them, in their order, while it evaluates and commits, and writes a slot of each. Where batches span
-//! partitions ([`BatchLimits::spans_partitions`]) that one takes all transactions.
+//! partitions ([`crate::BatchLimits::spans_partitions`]) that one takes all transactions.
 
 mod command;
 mod evaluating;
