@@ -83,6 +83,8 @@ pub(crate) const PD_MEMBERS_MAX: usize = 16;
 pub(crate) const LOCKS_PER_SCAN: u32 = 1024;
 /// Regions that one question to PD brings back.
 pub(crate) const REGIONS_PER_ASK: usize = 1024;
+/// For so many regions a step asks PD one by one, and then for [`REGIONS_PER_ASK`]: a single split is not worth that.
+pub(crate) const SINGLE_ASKS_MAX: usize = 3;
 /// The most borders of regions that cutting a span looks at; of more, the first count.
 pub(crate) const BORDERS_MAX: usize = 1 << 16;
 /// Regions whose borders are remembered. They are forgotten all together when there are more.

@@ -85,6 +85,13 @@ pub(crate) struct Located {
     pub(crate) peers: Vec<Peer>,
 }
 
+impl Located {
+    fn new(region: Region, leader: Option<Peer>) -> Result<Located, PdError> {
+        let (span, leader) = (span_of(&region)?, leader.filter(|leader| leader.store_id != 0));
+        Ok(Located { span, id: region.id, epoch: region.region_epoch, leader, peers: region.peers })
+    }
+}
+
 /// The least of all service safe points, and whose it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeastSafePoint {
@@ -183,14 +190,7 @@ impl Pd {
     /// The region that holds `key`, and where it is.
     pub(crate) async fn locate(&self, key: &[u8]) -> Result<Located, PdError> {
         let (region, leader) = self.region_and_leader(encode_key(key)).await?;
-        let leader = leader.filter(|leader| leader.store_id != 0);
-        Ok(Located {
-            span: span_of(&region)?,
-            id: region.id,
-            epoch: region.region_epoch,
-            leader,
-            peers: region.peers,
-        })
+        Located::new(region, leader)
     }
 
     async fn region_and_leader(&self, region_key: Vec<u8>) -> Result<(Region, Option<Peer>), PdError> {
@@ -209,19 +209,21 @@ impl Pd {
             .map_err(|PdError(reason)| format!("{address}: {reason}"))
     }
 
-    /// Regions in order, the first of them with `start`, up to the one that reaches `end` or [`REGIONS_PER_ASK`].
+    /// The regions that PD has heard of, in order: from that with `start` up to the one that reaches `end`, or [`REGIONS_PER_ASK`].
     pub(crate) async fn regions_from(
         &self,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> Result<Vec<RegionSpan>, PdError> {
+    ) -> Result<Vec<Located>, PdError> {
         let ask = |header| ScanRegionsRequest {
             header,
             start_key: encode_key(start),
             limit: i32::try_from(REGIONS_PER_ASK).unwrap_or(i32::MAX),
             end_key: end.map(encode_key).unwrap_or_default(),
         };
-        self.ask(ask).await?.region_metas.iter().map(span_of).collect()
+        let ScanRegionsResponse { region_metas, leaders, .. } = self.ask(ask).await?;
+        let mut leaders = leaders.into_iter();
+        region_metas.into_iter().map(|region| Located::new(region, leaders.next())).collect()
     }
 
     /// Says that `service` needs what lies at or above `safe_point`, for `ttl`. Returns the least of all that is in

@@ -47,6 +47,13 @@ impl<T> RegionMap<T> {
         self.by_start.values().map(|(_, about)| about)
     }
 
+    /// Forgets the one that begins at `start`, if it is the one that is meant.
+    pub(crate) fn remove_if(&mut self, start: &[u8], is_meant: impl FnOnce(&T) -> bool) {
+        if self.by_start.get(start).is_some_and(|(_, about)| is_meant(about)) {
+            self.by_start.remove(start);
+        }
+    }
+
     pub(crate) fn retain(&mut self, mut stays: impl FnMut(&T) -> bool) {
         self.by_start.retain(|_, (_, about)| stays(about));
     }

@@ -55,7 +55,7 @@ impl Regions {
                     && span.end.as_ref().is_none_or(|end| border < end)
                     && borders.last().is_none_or(|last| border > last)
             };
-            let found: Vec<Bytes> = regions.iter().filter_map(|region| region.end.clone()).collect();
+            let found: Vec<Bytes> = regions.iter().filter_map(|region| region.span.end.clone()).collect();
             let Some(last) = found.last().cloned() else { break };
             let fresh: Vec<Bytes> = found.into_iter().filter(inside).collect();
             if fresh.is_empty() {

@@ -272,20 +272,14 @@ impl Sender {
         exempt: Exempt,
     ) -> Vec<(Vec<&'m Mutation>, Setback)> {
         let (mut parts, mut open, mut rest) = (Vec::new(), Vec::new(), mutations.as_slice());
-        while let Some(first) = rest.first() {
-            match self.all.routes.of(&first.key).await {
-                Ok(route) => parts.push(Part::take(route, &mut rest)),
-                // PD is asked no more in this round: it may take long to fail each time.
-                Err(error) => {
-                    let (routed, unrouted) = match S::UNLOCKS {
-                        true => self.by_known_routes(rest),
-                        false => (Vec::new(), rest.to_vec()),
-                    };
-                    parts.extend(routed);
-                    open.push((unrouted, Setback::Passing(Error::StringError(error.to_string()))));
-                    break;
-                }
-            }
+        // PD is asked no more in this round: it may take long to fail each time.
+        if let Err(error) = self.all.routes.cut(&mut rest, &mut parts).await {
+            let (routed, unrouted) = match S::UNLOCKS {
+                true => self.by_known_routes(rest),
+                false => (Vec::new(), rest.to_vec()),
+            };
+            parts.extend(routed);
+            open.push((unrouted, Setback::Passing(Error::StringError(error.to_string()))));
         }
         open.extend(self.send(step, parts, exempt).await);
         open

@@ -134,6 +134,9 @@ pub(super) struct ScanRegionsResponse {
     pub(super) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub(super) region_metas: Vec<Region>,
+    /// One for each of them.
+    #[prost(message, repeated, tag = "3")]
+    pub(super) leaders: Vec<Peer>,
 }
 
 #[derive(Clone, PartialEq, Message)]

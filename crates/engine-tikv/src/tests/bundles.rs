@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engine::{Batch, CommitError, Engine};
 
 use super::cluster::{Cluster, batch_of, values};
-use crate::limits::PART_BYTES_MAX;
+use crate::limits::{PART_BYTES_MAX, SINGLE_ASKS_MAX};
 use crate::transaction::Mutations;
 
 const REGIONS: usize = 12;
@@ -76,5 +76,22 @@ async fn a_stream_that_has_carried_a_large_value_is_not_kept() {
         batch.put(cluster.key("k"), vec![7; value_bytes]);
         engine.commit(batch).await.unwrap();
         assert_eq!(cluster.calls("BatchCommandsStream").await, streams);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_writer_asks_pd_for_many_regions_at_once_unless_that_is_refused() {
+    // A question that fails is asked twice.
+    for (refuses, singly, together) in [(false, SINGLE_ASKS_MAX, 1), (true, REGIONS, 2)] {
+        let (cluster, keys) = split().await;
+        let engine = cluster.connect().await;
+        cluster.admin("/clear").await;
+        if refuses {
+            cluster.admin("/inject?method=ScanRegions&kind=refuse&count=1000").await;
+        }
+        engine.commit(to_each(&keys)).await.unwrap();
+        assert_eq!(cluster.calls("GetRegion").await, singly as u64);
+        assert_eq!(cluster.calls("ScanRegions").await, together);
+        assert_eq!(cluster.calls("KvPrewrite").await, REGIONS as u64, "each has found its leader");
     }
 }

@@ -11,10 +11,11 @@ use tikv_client::{Error, ProtoKeyError, ProtoRegionError};
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::messages::{Context, Exempt, Mutation, Response, Step};
-use super::parts::Bundle;
+use super::parts::{Bundle, Part};
 use super::store::Store;
+use crate::cursor::successor;
 use crate::error::is_late;
-use crate::limits::{STORES_KEPT_MAX, WAKINGS_MAX};
+use crate::limits::{SINGLE_ASKS_MAX, STORES_KEPT_MAX, WAKINGS_MAX};
 use crate::pd::{Located, Pd, PdError, Peer, RegionSpan};
 use crate::region_map::RegionMap;
 
@@ -79,6 +80,39 @@ impl Routes {
         let route = Route::from(located);
         self.regions.lock().insert(route.span.clone(), route.clone());
         Ok(route)
+    }
+
+    /// Cuts keys, which are in order, at the borders of regions. After an error the others are left in `rest`.
+    pub(super) async fn cut<'m>(
+        &self,
+        rest: &mut &[&'m Mutation],
+        parts: &mut Vec<Part<'m>>,
+    ) -> Result<(), PdError> {
+        let (mut asked, mut scans) = (0, true);
+        while let (Some(first), Some(last)) = (rest.first(), rest.last()) {
+            if let Some(route) = self.known(&first.key) {
+                parts.push(Part::take(route, rest));
+            } else if scans && asked == SINGLE_ASKS_MAX {
+                // PD may limit these questions alone.
+                (asked, scans) = (0, self.learn(&first.key, &last.key).await.is_ok());
+            } else {
+                asked += 1;
+                parts.push(Part::take(self.of(&first.key).await?, rest));
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for many regions at once, from that of one key towards that of another. What is known stays: a store may have named the leader.
+    async fn learn(&self, first: &[u8], last: &[u8]) -> Result<(), PdError> {
+        let found = self.pd.regions_from(first, Some(&successor(last))).await?;
+        let mut regions = self.regions.lock();
+        for located in found {
+            if located.leader.is_some() && regions.holding(&located.span.start).is_none() {
+                regions.insert(located.span.clone(), located.into());
+            }
+        }
+        Ok(())
     }
 
     /// As [`Routes::of`], without asking PD.
@@ -159,7 +193,7 @@ impl Routes {
                 let context = Context { peer, ..route.context.clone() };
                 regions.insert(route.span.clone(), Route { context, ..route.clone() });
             }
-            None => regions.retain(|known| known.context != route.context),
+            None => regions.remove_if(&route.span.start, |known| known.context == route.context),
         }
     }
 
