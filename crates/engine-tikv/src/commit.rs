@@ -66,7 +66,7 @@ impl Shared {
                 Outcome::NotApplied(Cause::Other(reason)) => reason,
                 Outcome::NotApplied(Cause::Locks(reason)) => {
                     // Within the time of the commit: what was cleared until then stays so.
-                    let _ = tries.run(self.clear_the_way(batch)).await;
+                    let _ = tries.run(Box::pin(self.clear_the_way(batch))).await;
                     reason
                 }
             };
@@ -98,7 +98,7 @@ impl Shared {
                 self.took_too_long(tries, begun).await;
                 let took = self.config.clock.now().saturating_sub(begun);
                 let reason = Cause::Other(format!("TiKV did not carry it out within {took:?}"));
-                return self.settle(primary, &txn, reason).await;
+                return Box::pin(self.settle(primary, &txn, reason)).await;
             }
         };
         self.heed(tries, &error).await;
@@ -111,7 +111,7 @@ impl Shared {
                 self.roll_back(&txn).await;
                 self.taken(batch).await.unwrap_or_else(|| Outcome::NotApplied(Cause::Other(text(&error))))
             }
-            Refusal::Unclear => self.settle(primary, &txn, cause(&error)).await,
+            Refusal::Unclear => Box::pin(self.settle(primary, &txn, cause(&error))).await,
         }
     }
 

@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, Usage, Write};
-use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use thiserror::Error;
 use tokio::task::JoinSet;
@@ -97,7 +96,7 @@ impl TikvEngine {
 
     pub(crate) async fn present(&self) -> Result<TikvSnapshot, ReadError> {
         self.check_open()?;
-        self.shared.readers.carry_out(TikvSnapshot::present(self.shared.clone())).await
+        TikvSnapshot::present(self.shared.clone()).await
     }
 
     fn check_open(&self) -> Result<(), ReadError> {
@@ -160,11 +159,7 @@ impl Engine for TikvEngine {
         if is_planted(PlantedBug::ClockOfItsOwn) {
             return Ok(self.shared.config.clock.now());
         }
-        let ask = || {
-            let shared = self.shared.clone();
-            async move { shared.timestamp().await.map_err(ReadError::Unavailable) }.boxed()
-        };
-        let now = self.shared.time.carry_out(&self.shared.readers, ask).await?;
+        let now = self.shared.now().await?;
         Ok(Duration::from_millis(u64::try_from(now.physical).unwrap_or(0)))
     }
 

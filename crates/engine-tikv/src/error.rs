@@ -44,14 +44,21 @@ pub(crate) fn is_txn_not_found(error: &Error) -> bool {
 
 /// Whether locks are in the way, of whatever kind.
 pub(crate) fn is_about_locks(error: &Error) -> bool {
-    let mut found = matches!(error, Error::ResolveLockError(_)) || is_txn_not_found(error);
+    let mut found = false;
+    each(error, &mut |error| found |= matches!(error, Error::ResolveLockError(_)) || is_txn_not_found(error));
     each_key_error(error, &mut |error| found |= error.locked.is_some());
     found
 }
 
 /// Whether what was asked for does not fit into a message.
 pub(crate) fn is_too_large(error: &Error) -> bool {
-    matches!(error, Error::GrpcAPI(status) if matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted))
+    let mut found = false;
+    each(error, &mut |error| {
+        if let Error::GrpcAPI(status) = error {
+            found |= matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted);
+        }
+    });
+    found
 }
 
 /// Whether a store took no connection, or PD does not say where it is, as of one that was removed. A request that fails on one that was made is another error.

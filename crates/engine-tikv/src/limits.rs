@@ -45,10 +45,18 @@ pub(crate) const TIKV_BATCH_BYTES_MAX: usize = 512 << 10;
 pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
 /// Requests in one message to a store: `max-batch-size` of client-go.
 pub(crate) const BUNDLE_PARTS_MAX: usize = 128;
+/// Keys of the reads that share a message.
+pub(crate) const GATHERED_KEYS_MAX: usize = 128;
+/// A read of more keys in one region is worth a call of its own.
+pub(crate) const SMALL_READ_KEYS_MAX: usize = 16;
+/// A stream that has brought a larger answer is closed.
+pub(crate) const KEPT_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Messages of one transaction that are under way.
 pub(crate) const MESSAGES_AT_ONCE_MAX: usize = 16;
 /// Streams of commands to a store, idle ones too. It takes 1,024 on a connection (server.grpc-concurrent-stream).
 pub(crate) const STORE_STREAMS_MAX: usize = 512;
+/// Those for reads that stay open when they are idle.
+pub(crate) const IDLE_READ_STREAMS_MAX: usize = 16;
 /// Transactions whose secondary keys are being committed behind their answers. Of more, the locks stay until somebody meets them.
 pub(crate) const COMMITS_BEHIND_MAX: usize = 4096;
 /// Tasks that wake the followers of regions, each with [`MESSAGES_AT_ONCE_MAX`] requests to a store at a time.
@@ -70,7 +78,7 @@ pub(crate) const PORTION_RECORDS_MAX: usize = 1024;
 /// The fewest, unless a portion was too large.
 pub(crate) const PORTION_RECORDS_MIN: usize = 4;
 /// How many regions, or portions of keys, one read asks at the same time. What it holds beside its answer is about so many
-/// times [`PORTION_BYTES`], and never more than so many times [`MESSAGE_BYTES_MAX`].
+/// times [`PORTION_BYTES`], unless records are far larger than those before.
 pub(crate) const READ_WIDTH_MAX: usize = 4;
 
 /// Keys that are remembered of what was tried in vain.
@@ -89,7 +97,7 @@ pub(crate) const SINGLE_ASKS_MAX: usize = 3;
 pub(crate) const BORDERS_MAX: usize = 1 << 16;
 /// Regions whose borders are remembered. They are forgotten all together when there are more.
 pub(crate) const REGIONS_KEPT_MAX: usize = 1 << 14;
-/// Stores that commits keep a connection with. All are closed when there are more: those of removed stores would add up.
+/// Stores that commits keep a connection with, and reads another one. All are closed when there are more: those of removed stores would add up.
 pub(crate) const STORES_KEPT_MAX: usize = 1 << 10;
 /// How long a border is believed. An old one costs time, never a record.
 pub(crate) const REGION_TIME_MAX: Duration = Duration::from_secs(60);

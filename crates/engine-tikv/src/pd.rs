@@ -286,8 +286,10 @@ impl Pd {
         &self,
         request: impl Fn(Option<RequestHeader>) -> R,
     ) -> Result<R::Response, PdError> {
-        match self.ask_once(&request).await {
-            Err(_) => self.ask_once(&request).await,
+        // Boxed: each read and commit would have room for it, and few ask.
+        let once = || Box::pin(self.ask_once(&request));
+        match once().await {
+            Err(_) => once().await,
             answered => answered,
         }
     }

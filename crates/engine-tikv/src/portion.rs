@@ -48,7 +48,7 @@ impl Portion {
     }
 
     /// So many records, at least two, had more than so many bytes. Returns how many to ask for instead: not just half, as `tikv-client`
-    /// has TiKV make each answer that it refuses seven times.
+    /// has TiKV make each answer to a scan that it refuses seven times.
     pub(crate) fn was_too_large(&self, records: usize, bytes: usize) -> usize {
         let each = bytes / records.max(1);
         self.record_bytes.fetch_max(each, Ordering::Relaxed);

@@ -8,14 +8,15 @@ use bytes::Bytes;
 use engine::{KeySpan, ReadError};
 use tikv_client::backoff::OPTIMISTIC_BACKOFF;
 use tikv_client::{
-    Backoff, CheckLevel, Error, Key, KvPair, RetryOptions, Snapshot, Timestamp, TimestampExt,
-    TransactionClient, TransactionOptions,
+    Backoff, CheckLevel, Error, RetryOptions, Snapshot, Timestamp, TimestampExt, TransactionClient,
+    TransactionOptions,
 };
 
 use crate::cursor::alone;
 use crate::error::{is_about_locks, is_too_large, text};
 use crate::limits::READ_TIME_MAX;
 use crate::shared::{Shared, age};
+use crate::transaction::Records;
 
 /// How often `tikv-client` sends a request again by itself; some refusals will not change, and reads are tried again
 /// here anyway.
@@ -79,16 +80,11 @@ impl Shared {
     }
 
     /// The records with these keys, which are in order, each once.
-    pub(crate) async fn read_keys(&self, at: &Timestamp, keys: &[Bytes]) -> Result<Vec<KvPair>, Failed> {
-        let read = || {
-            let mut view = view(&self.client.now(), at);
-            let wanted: Vec<Key> = keys.iter().map(|key| Key::from(key.to_vec())).collect();
-            async move { Ok(view.batch_get(wanted).await?.collect::<Vec<KvPair>>()) }
-        };
-        let pairs = self.again_while_it_helps(|| keys.iter().map(|key| alone(key)).collect(), read).await?;
-        let bytes: usize = pairs.iter().map(|pair| pair.value().len() + pair.key().len()).sum();
-        self.portion.seen(pairs.len(), bytes);
-        Ok(pairs)
+    pub(crate) async fn read_keys(&self, at: &Timestamp, keys: &[Bytes]) -> Result<Records, Failed> {
+        let read = || self.transactions.read(self.client.now(), at, keys);
+        let records = self.again_while_it_helps(|| keys.iter().map(|key| alone(key)).collect(), read).await?;
+        self.portion.seen(records.len(), records.iter().map(|(key, value)| key.len() + value.len()).sum());
+        Ok(records)
     }
 
     /// Reads until it works or the time is up. What was read, in `spans`, may be locked by transactions whose owners are
@@ -123,7 +119,7 @@ impl Shared {
             };
             // Within the time of the read: what was cleared until then stays so.
             if locked >= TRIES_BEFORE_ORPHANS {
-                let _ = tries.run(self.clear_orphans(spans())).await;
+                let _ = tries.run(Box::pin(self.clear_orphans(spans()))).await;
             }
             if !tries.again().await {
                 self.in_vain(&tries, spans().iter().map(|span| span.start.as_ref()).collect()).await;

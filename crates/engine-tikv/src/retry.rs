@@ -42,11 +42,12 @@ impl<'c> Tries<'c> {
     }
 
     /// Runs one try of `work`, and drops it after [`TRY_TIME_MAX`], or when the time is up.
-    pub(crate) async fn run_once<T>(&self, work: impl Future<Output = T>) -> Result<T, TimeIsUp> {
-        match self.run(Tries::new(self.clock, TRY_TIME_MAX).run(work)).await {
-            Ok(ran) => ran,
-            Err(time_is_up) => Err(time_is_up),
-        }
+    pub(crate) fn run_once<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = Result<T, TimeIsUp>> {
+        let deadline = self.deadline.min(self.clock.now() + TRY_TIME_MAX);
+        before(self.clock, deadline, work).map(|done| done.ok_or(TimeIsUp))
     }
 
     /// Leaves TiKV alone for longer before the next try, if it says that it is busy.

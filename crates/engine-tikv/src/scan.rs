@@ -14,8 +14,7 @@ use crate::locks::span_range;
 use crate::pd::HIGHEST_KEY;
 use crate::read::{Failed, view};
 use crate::shared::Shared;
-
-type Records = Vec<(Bytes, Bytes)>;
+use crate::transaction::Records;
 
 /// One request's worth of records, and whether it was cut off at its limit.
 struct Found {

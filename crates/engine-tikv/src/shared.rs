@@ -2,6 +2,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use engine::ReadError;
+use futures_util::FutureExt;
 use tikv_client::{Error, Timestamp, TimestampExt};
 use tokio::sync::Semaphore;
 
@@ -26,7 +28,7 @@ pub(crate) struct Shared {
     pub(crate) transactions: Transactions,
     pub(crate) readers: Readers,
     /// Those that ask PD for the time.
-    pub(crate) time: Together<Timestamp>,
+    time: Together<Timestamp>,
     pub(crate) regions: Regions,
     pub(crate) portion: Portion,
     pub(crate) unreached: Unreached,
@@ -44,9 +46,9 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(config: Config, client: Client, pd: Arc<Pd>) -> Shared {
         Shared {
+            transactions: Transactions::new(pd.clone(), config.message_bytes_max),
             config,
             client,
-            transactions: Transactions::new(pd.clone()),
             pd,
             readers: Readers::new(),
             time: Together::default(),
@@ -92,7 +94,7 @@ impl Shared {
         }
     }
 
-    /// As [`Shared::heed`], for reads and locks, which go through `tikv-client`. It also keeps a leader that is busy, which refuses before it looks whether it
+    /// As [`Shared::heed`], for what may have gone through `tikv-client`. It also keeps a leader that is busy, which refuses before it looks whether it
     /// still leads; and PD moves regions away from such a store. Not in the first tries: most are busy for a moment.
     pub(crate) async fn heed_client(&self, tries: &mut Tries<'_>, error: &Error) {
         self.heed(tries, error).await;
@@ -110,6 +112,15 @@ impl Shared {
     /// One try, begun at `since`, took too long: it may be one that connects with a store, or asks a PD, that is not there any more.
     pub(crate) async fn took_too_long(&self, tries: &Tries<'_>, since: Duration) {
         let _ = tries.run(self.client.renew(&self.config, since)).await;
+    }
+
+    /// [`Shared::timestamp`] for who only reads: it may be that of others too.
+    pub(crate) async fn now(self: &Arc<Self>) -> Result<Timestamp, ReadError> {
+        let ask = || {
+            let shared = self.clone();
+            async move { shared.timestamp().await.map_err(ReadError::Unavailable) }.boxed()
+        };
+        self.time.carry_out(&self.readers, ask).await
     }
 
     /// The present, by PD's clock: above the timestamp of everything that was committed before the call.

@@ -5,12 +5,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use engine::{ReadError, Scan, ScanPage, Snapshot};
 use futures_util::future::try_join_all;
-use tikv_client::{KvPair, Timestamp};
+use tikv_client::Timestamp;
 
 use crate::cursor::Cursor;
 use crate::limits::READ_WIDTH_MAX;
 use crate::read::Failed;
 use crate::shared::Shared;
+use crate::transaction::Records;
 
 /// The records as they were at a timestamp. Holds nothing on the cluster: after half of the time for which old versions
 /// are kept, it fails.
@@ -23,7 +24,7 @@ pub(crate) struct TikvSnapshot {
 impl TikvSnapshot {
     /// Of everything that was committed before the call.
     pub(crate) async fn present(shared: Arc<Shared>) -> Result<TikvSnapshot, ReadError> {
-        let at = shared.timestamp().await.map_err(ReadError::Unavailable)?;
+        let at = shared.now().await?;
         Ok(TikvSnapshot { shared, at })
     }
 
@@ -54,19 +55,14 @@ impl TikvSnapshot {
             let portion = self.shared.portion.records(true);
             let (now, later) = rest.split_at(rest.len().min(portion * READ_WIDTH_MAX));
             let reading = now.chunks(portion).map(|keys| self.read_portion(keys));
-            for pairs in try_join_all(reading).await? {
-                let records = pairs
-                    .into_iter()
-                    .map(|KvPair(key, value)| (Bytes::from(Vec::from(key)), Bytes::from(value)));
-                found.extend(records);
-            }
+            found.extend(try_join_all(reading).await?.into_iter().flatten());
             rest = later;
         }
         Ok(found)
     }
 
     /// Reads the keys with one request, or with as many as it takes when the answer does not fit.
-    async fn read_portion(&self, keys: &[Bytes]) -> Result<Vec<KvPair>, ReadError> {
+    async fn read_portion(&self, keys: &[Bytes]) -> Result<Records, ReadError> {
         let mut pairs = Vec::with_capacity(keys.len());
         let mut waiting = vec![keys];
         while let Some(keys) = waiting.pop() {

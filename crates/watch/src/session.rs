@@ -6,7 +6,7 @@ use std::vec;
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use foldhash::HashMap;
-use model::{Event, Revision};
+use model::{ChangeKind, Event, Revision};
 use thiserror::Error;
 
 use crate::groups::Place;
@@ -19,7 +19,9 @@ use crate::watcher::{Request, WatchId};
 /// enough that a client that catches up is not slowed down by headers, small enough that many streams fit in memory.
 const UPDATE_BYTES_MAX: usize = 1 << 20;
 /// What so many events replaced is looked up at a time: one after the other, each may take a call to the engine.
-const LOOKED_UP_AT_ONCE_MAX: usize = 32;
+const LOOKED_UP_AT_ONCE_MAX: usize = 128;
+/// A put is taken to replace about its own size. A deletion does not tell.
+const DELETED_BYTES_GUESS: usize = 32 << 10;
 
 /// An answer of history on its way.
 type Pending<T> = Pin<Box<dyn Future<Output = Result<T, HistoryError>> + Send>>;
@@ -137,7 +139,10 @@ fn looked_up_together(events: &[Arc<Event>]) -> &[Arc<Event>] {
     let mut bytes = 0;
     let fit = events.iter().take(LOOKED_UP_AT_ONCE_MAX).take_while(|event| {
         let fits = bytes < UPDATE_BYTES_MAX;
-        bytes += event.key_value.len();
+        bytes += match event.change.kind {
+            ChangeKind::Delete => DELETED_BYTES_GUESS,
+            ChangeKind::Put(_) => event.key_value.len(),
+        };
         fits
     });
     events.get(..fit.count()).unwrap_or_default()

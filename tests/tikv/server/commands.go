@@ -16,7 +16,8 @@ import (
 // interceptStream serves BatchCommands, for the steps of a transaction: each command is counted, meets faults and is passed on as the
 // call that it stands for. Unlike TiKV it takes the next message when the one before is answered.
 //
-// The messages are counted as BatchCommands, and the streams as BatchCommandsStream.
+// The streams are counted as BatchCommandsStream. The messages are counted as BatchCommands when they come, as BatchCommandsBroken if not
+// all of their answers could be sent, and then as BatchCommandsDone, where any fault ends the stream.
 func (f *faults) interceptStream(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	store, isStore := server.(tikvpb.TikvServer)
 	if !isStore || info.FullMethod != "/tikvpb.Tikv/BatchCommands" {
@@ -31,7 +32,11 @@ func (f *faults) interceptStream(server any, stream grpc.ServerStream, info *grp
 			return err
 		}
 		f.meet("BatchCommands", nil)
-		if err := f.answerAll(store, stream, &message); err != nil {
+		err := f.answerAll(store, stream, &message)
+		if err != nil {
+			f.meet("BatchCommandsBroken", nil)
+		}
+		if _, ends := f.meet("BatchCommandsDone", nil); ends || err != nil {
 			return err
 		}
 	}
@@ -70,6 +75,9 @@ func (f *faults) carryOut(
 	case *tikvpb.BatchCommandsRequest_Request_Commit:
 		response, err := asCall(ctx, f, store, "KvCommit", store.KvCommit, command.Commit)
 		return &answer{Cmd: &tikvpb.BatchCommandsResponse_Response_Commit{Commit: response}}, err
+	case *tikvpb.BatchCommandsRequest_Request_BatchGet:
+		response, err := asCall(ctx, f, store, "KvBatchGet", store.KvBatchGet, command.BatchGet)
+		return &answer{Cmd: &tikvpb.BatchCommandsResponse_Response_BatchGet{BatchGet: response}}, err
 	case *tikvpb.BatchCommandsRequest_Request_BatchRollback:
 		response, err := asCall(ctx, f, store, "KvBatchRollback", store.KvBatchRollback, command.BatchRollback)
 		return &answer{Cmd: &tikvpb.BatchCommandsResponse_Response_BatchRollback{BatchRollback: response}}, err

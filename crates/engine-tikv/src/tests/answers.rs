@@ -149,6 +149,7 @@ async fn a_read_takes_nothing_for_absent_while_pd_does_not_say_where_it_is() {
     let config = Config { clock: Arc::new(PacedClock::Fast), ..two.cluster.config() };
     let snapshot = two.cluster.connect_with(config).await.snapshot().await.unwrap();
     assert!(snapshot.get(&two.slot).await.unwrap().is_some());
+    snapshot.get_many(std::slice::from_ref(&two.slot)).await.unwrap();
     two.cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
     let keys = [two.slot.clone(), two.record.clone()];
     let scan = Scan {
@@ -355,11 +356,15 @@ async fn who_connects_while_a_store_is_gone_finds_the_next_leader() {
         }
         cluster.admin(&format!("/transfer?region={region}")).await;
     };
-    // Commits and reads each find their own way; the latter by connecting anew.
-    let absent = [cluster.key("absent")];
-    let (written, read, ()) =
-        tokio::join!(engine.commit(batch_of(&key, &[])), engine.get_many(&absent), elected);
-    assert_eq!((written, read), (Ok(()), Ok(vec![None])));
+    // Each finds its own way; the last one, of `tikv-client`, by connecting anew.
+    let (absent, snapshot) = ([cluster.key("absent")], engine.snapshot().await.unwrap());
+    let (written, many, one, ()) = tokio::join!(
+        engine.commit(batch_of(&key, &[])),
+        engine.get_many(&absent),
+        snapshot.get(&absent[0]),
+        elected
+    );
+    assert_eq!((written, many, one), (Ok(()), Ok(vec![None]), Ok(None)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -372,15 +377,19 @@ async fn a_region_that_was_not_used_since_its_store_was_removed_is_found() {
         transfer(&regions[1]).await;
     }
     let engine = two.cluster.connect().await;
-    assert_eq!(two.found(&engine).await, [false, false]);
+    let read_both = async || {
+        for key in [&two.slot, &two.record] {
+            assert_eq!(engine.snapshot().await.unwrap().get(key).await, Ok(None));
+            assert_eq!(values(&engine, &[key]).await, [None]);
+        }
+    };
+    read_both().await;
     two.cluster.admin(&format!("/remove?region={}", regions[0])).await;
     for region in &regions {
         transfer(region).await;
     }
     // The first one makes `tikv-client` forget where the store was, and not that it led the other one.
-    for key in [&two.slot, &two.record] {
-        assert_eq!(values(&engine, &[key]).await, [None]);
-    }
+    read_both().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,10 +1,15 @@
-//! A batch in a store of many regions.
+//! A batch, and a read of keys, in a store of many regions.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Batch, CommitError, Engine};
+use futures_util::future::join_all;
 
 use super::cluster::{Cluster, batch_of, values};
-use crate::limits::{PART_BYTES_MAX, SINGLE_ASKS_MAX};
+use crate::Config;
+use crate::TikvEngine;
+use crate::limits::{KEPT_ANSWER_BYTES_MAX, PART_BYTES_MAX, SINGLE_ASKS_MAX};
 use crate::transaction::Mutations;
 
 const REGIONS: usize = 12;
@@ -94,4 +99,129 @@ async fn a_new_writer_asks_pd_for_many_regions_at_once_unless_that_is_refused() 
         assert_eq!(cluster.calls("ScanRegions").await, together);
         assert_eq!(cluster.calls("KvPrewrite").await, REGIONS as u64, "each has found its leader");
     }
+}
+
+/// Gives each key a value of this size, and leaves no lock.
+async fn fill(cluster: &Cluster, keys: &[Bytes], value_bytes: usize) {
+    let engine = cluster.connect().await;
+    for key in keys {
+        let mut batch = Batch::new();
+        batch.put(key.clone(), vec![7; value_bytes]);
+        engine.commit(batch).await.unwrap();
+    }
+}
+
+/// It knows no region, and expects small records: so it asks for all keys at once. Calls are counted from here.
+async fn new_reader(cluster: &Cluster, config: Config) -> TikvEngine {
+    let engine = cluster.connect_with(config).await;
+    (0..20).for_each(|_| engine.shared().portion.seen(1, 1));
+    cluster.admin("/clear").await;
+    engine
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_of_scattered_keys_is_one_message_to_each_store_and_that_of_one_region_a_plain_call() {
+    let (cluster, keys) = split().await;
+    fill(&cluster, &keys[1..], 1).await;
+    let engine = new_reader(&cluster, cluster.config()).await;
+    assert_eq!(found(&engine, &keys).await, REGIONS - 1);
+    assert_eq!(found(&engine, &keys[1..2]).await, 1);
+    assert_eq!(cluster.calls("BatchCommands").await, STORES);
+    assert_eq!(cluster.calls("GetRegion").await, SINGLE_ASKS_MAX as u64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_was_not_answered_for_is_read_again_and_no_other() {
+    let (cluster, keys) = split().await;
+    fill(&cluster, &keys, 1).await;
+    for fault in ["refuse", "lose", "stall", "epoch", "busy"] {
+        let engine = new_reader(&cluster, cluster.config()).await;
+        cluster.inject("KvBatchGet", fault, &keys[5], 1).await;
+        assert_eq!(found(&engine, &keys).await, REGIONS, "{fault}");
+        assert_eq!(cluster.calls("KvBatchGet").await, REGIONS as u64 + 1, "{fault}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scattered_keys_are_read_whose_transaction_has_left_them_locked() {
+    let (cluster, keys) = split().await;
+    let engine = new_reader(&cluster, cluster.config()).await;
+    cluster.admin("/inject?method=KvCommit&kind=refuse&skip=1&count=1000000").await;
+    engine.commit(to_each(&keys)).await.unwrap();
+    assert_eq!(found(&engine, &keys).await, REGIONS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_is_given_up_does_not_end_its_streams() {
+    let (cluster, keys) = split().await;
+    let engine = new_reader(&cluster, cluster.config()).await;
+    cluster.admin("/inject?method=KvBatchGet&kind=delay&ms=200&count=1000").await;
+    let now = engine.shared().timestamp().await.unwrap();
+    let counted = async |what, count| while cluster.calls(what).await < count {};
+    tokio::select! {
+        _ = engine.shared().read_keys(&now, &keys) => {}
+        () = counted("BatchCommands", STORES) => {}
+    }
+    // A backstop.
+    tokio::time::timeout(Duration::from_secs(120), counted("BatchCommandsDone", STORES)).await.unwrap();
+    assert_eq!(cluster.calls("BatchCommandsBroken").await, 0);
+}
+
+/// On one thread, where a stream is put back before its readers go on.
+#[tokio::test]
+async fn a_stream_that_has_brought_a_large_value_is_not_kept() {
+    let (cluster, keys) = split().await;
+    fill(&cluster, &keys[..1], KEPT_ANSWER_BYTES_MAX).await;
+    let engine = new_reader(&cluster, cluster.config()).await;
+    let now = engine.shared().timestamp().await.unwrap();
+    for streams in [STORES, STORES + 1] {
+        assert!(engine.shared().read_keys(&now, &keys).await.is_ok());
+        assert_eq!(cluster.calls("BatchCommandsStream").await, streams);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scattered_values_that_do_not_fit_into_one_message_come_in_several() {
+    const VALUE_BYTES: usize = 10 << 10;
+    let (cluster, keys) = split().await;
+    let neighbours = keys.iter().map(|key| Bytes::from([key, &b"2"[..]].concat()));
+    let keys: Vec<Bytes> = neighbours.chain(keys.clone()).collect();
+    fill(&cluster, &keys, VALUE_BYTES).await;
+    let engine =
+        new_reader(&cluster, Config { message_bytes_max: 2 * VALUE_BYTES, ..cluster.config() }).await;
+    assert_eq!(found(&engine, &keys).await, keys.len());
+}
+
+#[tokio::test]
+async fn reads_of_different_callers_share_a_message_and_none_waits_for_one_that_hangs() {
+    let (cluster, keys) = split().await;
+    fill(&cluster, &keys, 1).await;
+    let engine = new_reader(&cluster, cluster.config()).await;
+    found(&engine, &keys).await;
+    cluster.admin("/clear").await;
+    cluster.inject("KvBatchGet", "stall", &keys[0], 1000).await;
+    let (shared, now) = (engine.shared(), engine.shared().timestamp().await.unwrap());
+    let read = async |key: &[Bytes]| {
+        let records = shared.read_keys(&now, key).await.ok();
+        assert_eq!(records, Some(vec![(key[0].clone(), vec![7].into())]));
+    };
+    tokio::select! {
+        biased;
+        () = read(&keys[..1]) => panic!("it is never answered"),
+        _ = join_all(keys[1..].chunks(1).map(read)) => {}
+    }
+    assert_eq!(cluster.calls("BatchCommands").await, STORES);
+    assert!(cluster.calls("KvBatchGet").await <= REGIONS as u64, "one was asked for again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_that_the_store_ends_while_they_are_idle_fail_no_commit_and_no_read() {
+    let (cluster, keys) = split().await;
+    let engine = new_reader(&cluster, cluster.config()).await;
+    cluster.admin("/inject?method=BatchCommandsDone&kind=refuse&count=1000").await;
+    assert_eq!(found(&engine, &keys).await, 0);
+    engine.commit(to_each(&keys)).await.unwrap();
+    assert_eq!(found(&engine, &keys).await, REGIONS);
+    assert!(cluster.calls("BatchCommandsStream").await > 2 * STORES, "none has ended");
+    assert_eq!(cluster.calls("KvBatchRollback").await, 0);
 }

@@ -205,7 +205,7 @@ async fn a_scan_that_goes_on_among_large_records_asks_for_few_although_small_one
     assert_eq!(cluster.calls("KvScan").await, 3, "four at a time");
 }
 
-/// As that of a stream whose client takes nothing. Each of these asks PD first, with a lock of `tikv-client`.
+/// As that of a stream whose client takes nothing. Each of these asks PD first, most with a lock of `tikv-client`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_is_not_polled_holds_up_no_commit() {
     let cluster = Cluster::start();

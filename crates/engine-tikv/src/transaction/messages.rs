@@ -1,10 +1,10 @@
-//! The messages of TiKV's protocol (`kvrpcpb`, `tikvpb`) for a two-phase commit, with the fields that are used here.
+//! The messages of TiKV's protocol (`kvrpcpb`, `tikvpb`) for a two-phase commit and for reads of keys, with the fields that are used here.
 
 use bytes::Bytes;
 use engine::Write;
 use prost::Message;
-use tikv_client::{ProtoKeyError, ProtoRegionError};
 
+use super::responses::{BatchGetResponse, PlainResponse, Response};
 use crate::pd::{Peer, RegionEpoch};
 
 /// Whom a request is meant for. TiKV refuses it when the region or its leader is not like this any more.
@@ -69,9 +69,9 @@ impl From<&Write> for Mutation {
 }
 
 impl Mutation {
-    /// All that commit and rollback need of it.
-    pub(super) fn without_value(&self) -> Mutation {
-        Mutation { op: self.op, key: self.key.clone(), value: Bytes::new() }
+    /// All that a step needs which is no prewrite.
+    pub(super) fn of_key(key: &Bytes) -> Mutation {
+        Mutation { key: key.clone(), ..Mutation::default() }
     }
 }
 
@@ -95,6 +95,7 @@ pub(super) trait Step: Message + Clone + 'static {
     const UNLOCKS: bool = true;
     /// Whether a store that is full is asked again.
     const WAITS_FOR_SPACE: bool = true;
+    const IS_READ: bool = false;
 
     /// The request for these, which lie in that region.
     fn of(&self, context: Context, mutations: &[&Mutation]) -> Self;
@@ -137,7 +138,7 @@ impl Step for PrewriteRequest {
     }
 
     fn response_in(answer: Answer) -> Option<Response> {
-        answer.prewrite
+        answer.prewrite.map(Response::from)
     }
 }
 
@@ -165,7 +166,7 @@ impl Step for CommitRequest {
     }
 
     fn response_in(answer: Answer) -> Option<Response> {
-        answer.commit
+        answer.commit.map(Response::from)
     }
 }
 
@@ -193,7 +194,39 @@ impl Step for BatchRollbackRequest {
     }
 
     fn response_in(answer: Answer) -> Option<Response> {
-        answer.rollback
+        answer.rollback.map(Response::from)
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct BatchGetRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) context: Option<Context>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub(super) keys: Vec<Bytes>,
+    #[prost(uint64, tag = "3")]
+    pub(super) version: u64,
+}
+
+impl BatchGetRequest {
+    pub(super) const PATH: &str = "/tikvpb.Tikv/KvBatchGet";
+}
+
+impl Step for BatchGetRequest {
+    const NAME: &'static str = "read";
+    const UNLOCKS: bool = false;
+    const IS_READ: bool = true;
+
+    fn of(&self, context: Context, mutations: &[&Mutation]) -> Self {
+        BatchGetRequest { context: Some(context), keys: keys(mutations), ..*self }
+    }
+
+    fn into_command(self) -> Command {
+        Command { read: Some(self), ..Command::default() }
+    }
+
+    fn response_in(answer: Answer) -> Option<Response> {
+        answer.read.map(Response::from)
     }
 }
 
@@ -213,15 +246,6 @@ impl GetRequest {
 
 fn keys(mutations: &[&Mutation]) -> Vec<Bytes> {
     mutations.iter().map(|mutation| mutation.key.clone()).collect()
-}
-
-/// The answer to each of them. All but that of a prewrite have one error at most, which on the wire is a list of one.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Response {
-    #[prost(message, optional, boxed, tag = "1")]
-    pub(super) region_error: Option<Box<ProtoRegionError>>,
-    #[prost(message, repeated, tag = "2")]
-    pub(super) errors: Vec<ProtoKeyError>,
 }
 
 /// `BatchCommandsRequest`.
@@ -250,6 +274,8 @@ pub(super) struct Command {
     prewrite: Option<PrewriteRequest>,
     #[prost(message, optional, tag = "4")]
     commit: Option<CommitRequest>,
+    #[prost(message, optional, tag = "7")]
+    pub(super) read: Option<BatchGetRequest>,
     #[prost(message, optional, tag = "8")]
     rollback: Option<BatchRollbackRequest>,
 }
@@ -287,11 +313,13 @@ impl Answers {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Answer {
     #[prost(message, optional, tag = "3")]
-    prewrite: Option<Response>,
+    prewrite: Option<PlainResponse>,
     #[prost(message, optional, tag = "4")]
-    commit: Option<Response>,
+    commit: Option<PlainResponse>,
+    #[prost(message, optional, tag = "7")]
+    read: Option<BatchGetResponse>,
     #[prost(message, optional, tag = "8")]
-    rollback: Option<Response>,
+    rollback: Option<PlainResponse>,
 }
 
 #[cfg(test)]
@@ -309,8 +337,8 @@ mod tests {
 
     #[test]
     fn only_an_answer_of_its_own_kind_and_id_counts_for_a_command() {
-        let committed = Answer { commit: Some(Response::default()), ..Answer::default() };
-        let locked = Answer { prewrite: Some(Response::default()), ..Answer::default() };
+        let committed = Answer { commit: Some(PlainResponse::default()), ..Answer::default() };
+        let locked = Answer { prewrite: Some(PlainResponse::default()), ..Answer::default() };
         let mut responses = [None, None];
         let mut counts = |id, answer: &Answer| {
             Answers { answers: vec![answer.clone()], ids: vec![id] }

@@ -6,26 +6,33 @@ use tikv_client::backoff::DEFAULT_REGION_BACKOFF;
 use tikv_client::{Backoff, Error};
 
 use crate::error::{busy, is_disk_full};
-use crate::limits::{BUSY_TIME_MAX, FULL_TIME_MAX};
+use crate::limits::{BUSY_TIME_MAX, FULL_TIME_MAX, PAUSE_MAX};
 
 /// The pauses of one step: ten that grow, of 1.5 s together, or [`FULL_TIME_MAX`] for a store that is full.
 ///
 /// Those for a busy store are counted apart, up to [`BUSY_TIME_MAX`], and do not grow: flow control refuses each request by chance, so
-/// the last of many parts takes many rounds.
+/// the last of many parts takes many rounds. Those of a read do: it is refused by a store that has too many of them.
 pub(super) struct Pauses {
     backoff: Backoff,
+    is_read: bool,
     while_busy: Duration,
     while_full: Duration,
 }
 
 impl Pauses {
-    pub(super) fn new() -> Pauses {
-        Pauses { backoff: DEFAULT_REGION_BACKOFF, while_busy: Duration::ZERO, while_full: Duration::ZERO }
+    pub(super) fn new(is_read: bool) -> Pauses {
+        Pauses {
+            is_read,
+            backoff: DEFAULT_REGION_BACKOFF,
+            while_busy: Duration::ZERO,
+            while_full: Duration::ZERO,
+        }
     }
 
     /// The pause after a round with these errors; `None`: there is no further round.
     pub(super) fn after(&mut self, errors: &[Error]) -> Option<Duration> {
-        let asked = errors.iter().filter_map(busy).max().unwrap_or_default();
+        let grown = if self.is_read { self.while_busy.min(PAUSE_MAX) } else { Duration::ZERO };
+        let asked = errors.iter().filter_map(busy).max().map_or(Duration::ZERO, |asked| asked.max(grown));
         self.while_busy += asked;
         let pause = match errors.iter().all(|error| busy(error).is_some()) {
             true => asked,
@@ -56,7 +63,7 @@ mod tests {
     }
 
     fn all_pauses(errors: &[Error]) -> Vec<u128> {
-        let mut pauses = Pauses::new();
+        let mut pauses = Pauses::new(false);
         std::iter::from_fn(|| pauses.after(errors)).map(|pause| pause.as_millis()).collect()
     }
 
@@ -73,5 +80,12 @@ mod tests {
         assert_eq!(all_pauses(&[busy_for(0)]), [100; 30]);
         assert_eq!(all_pauses(&[busy_for(0), busy_for(900)]), [900; 3]);
         assert_eq!(all_pauses(&[busy_for(0), silent()]), [100, 100, 100, 100, 100, 100, 128, 256, 500, 500]);
+    }
+
+    #[test]
+    fn a_read_leaves_a_busy_store_alone_for_ever_longer() {
+        let mut pauses = Pauses::new(true);
+        let first = [(); 6].map(|()| pauses.after(&[busy_for(0)]).unwrap().as_millis());
+        assert_eq!(first, [100, 100, 200, 400, 500, 500]);
     }
 }

@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 use tikv_client::{Error, ProtoKeyError, ProtoRegionError};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::messages::{Context, Exempt, Mutation, Response, Step};
+use super::messages::{Context, Exempt, Mutation, Step};
 use super::parts::{Bundle, Part};
+use super::responses::{Records, Response};
 use super::store::Store;
 use crate::cursor::successor;
 use crate::error::is_late;
@@ -27,6 +28,9 @@ pub(super) struct Routes {
     /// By their ids.
     stores: Mutex<HashMap<u64, Connection>>,
     wakings: Arc<Semaphore>,
+    /// One at a time asks PD for many regions: when a store is gone, each step misses them in each round.
+    scanning: Semaphore,
+    message_bytes_max: usize,
 }
 
 /// One request makes it, and the others wait for that. They share a failure too, or each would take its time to fail in turn.
@@ -34,6 +38,13 @@ type Connection = Arc<OnceCell<Result<Arc<Store>, String>>>;
 
 /// Keys that a step is not known to be carried out for, with what the store says against them. After an error it may be all the same.
 pub(super) type Open<'m> = (Vec<&'m Mutation>, Result<Vec<ProtoKeyError>, Error>);
+
+/// Of an exchange with a store.
+struct Failure {
+    error: Error,
+    /// No other had failed on that connection.
+    is_first: bool,
+}
 
 /// A region and its leader, as they were last heard of.
 #[derive(Clone)]
@@ -59,11 +70,13 @@ impl From<Located> for Route {
 }
 
 impl Routes {
-    pub(super) fn new(pd: Arc<Pd>) -> Routes {
+    pub(super) fn new(pd: Arc<Pd>, message_bytes_max: usize) -> Routes {
         Routes {
             pd,
+            message_bytes_max,
             regions: Mutex::default(),
             stores: Mutex::default(),
+            scanning: Semaphore::new(1),
             wakings: Arc::new(Semaphore::new(WAKINGS_MAX)),
         }
     }
@@ -92,7 +105,10 @@ impl Routes {
         while let (Some(first), Some(last)) = (rest.first(), rest.last()) {
             if let Some(route) = self.known(&first.key) {
                 parts.push(Part::take(route, rest));
-            } else if scans && asked == SINGLE_ASKS_MAX {
+            } else if scans
+                && asked >= SINGLE_ASKS_MAX
+                && let Ok(_turn) = self.scanning.try_acquire()
+            {
                 // PD may limit these questions alone.
                 (asked, scans) = (0, self.learn(&first.key, &last.key).await.is_ok());
             } else {
@@ -120,13 +136,13 @@ impl Routes {
         self.regions.lock().holding(key).map(|(_, route)| route.clone())
     }
 
-    /// Sends one message. The store has carried the step out for all keys but those that this answers with.
-    pub(super) async fn send<'m>(
+    /// Sends one message. The store has carried the step out for all keys but those that are open.
+    pub(super) async fn send<'m, S: Step>(
         self: &Arc<Self>,
-        step: &impl Step,
+        step: &S,
         bundle: Bundle<'m>,
         exempt: Exempt,
-    ) -> Vec<Open<'m>> {
+    ) -> (Records, Vec<Open<'m>>) {
         let Bundle { store_id, parts, .. } = bundle;
         let requests =
             parts.iter().map(|part| step.of(part.route.context.with(exempt), &part.mutations)).collect();
@@ -137,42 +153,49 @@ impl Routes {
             places.iter().flatten().try_for_each(check_store).map_err(Error::RegionError)
         };
         let failure = self.ask(store_id, exchange).await.err();
-        let (mut open, mut unanswered) = (Vec::new(), Vec::new());
+        let (mut found, mut open, mut unanswered) = (Vec::new(), Vec::new(), Vec::new());
         for (part, response) in parts.into_iter().zip(responses) {
             match response {
                 Some(Response { region_error: Some(error), .. }) => {
                     self.correct(&part.route, &error);
                     open.push((part.mutations, Err(Error::RegionError(error))));
                 }
-                Some(Response { errors, .. }) if errors.is_empty() => {}
+                Some(Response { errors, records, .. }) if errors.is_empty() => found.extend(records),
                 Some(Response { errors, .. }) => open.push((part.mutations, Ok(errors))),
                 None => unanswered.extend(part.mutations),
             }
         }
-        if let Some(error) = &failure {
-            self.forget_regions_of(store_id, error);
+        // Reads come by the thousand: those of a region that hangs would each forget what the others have just learnt.
+        if let Some(Failure { error, is_first }) = &failure
+            && (*is_first || !S::IS_READ)
+        {
+            let led = self.forget_regions_of(store_id);
+            // Of a connection that breaks the other stores hear themselves. A read may be late because it is large.
+            if is_late(error) && !S::IS_READ && !led.is_empty() {
+                self.wake(stream::iter(led));
+            }
         }
         if !unanswered.is_empty() {
-            open.push((
-                unanswered,
-                Err(failure.unwrap_or_else(|| Error::StringError("no answer".to_owned()))),
-            ));
+            let error =
+                failure.map_or_else(|| Error::StringError("no answer".to_owned()), |failure| failure.error);
+            open.push((unanswered, Err(error)));
         }
-        open
+        (found, open)
     }
 
     /// Has an exchange with the store of this id. Where that fails, the next one connects anew.
-    async fn ask<F>(&self, id: u64, exchange: impl FnOnce(Arc<Store>) -> F) -> Result<(), Error>
+    async fn ask<F>(&self, id: u64, exchange: impl FnOnce(Arc<Store>) -> F) -> Result<(), Failure>
     where
         F: Future<Output = Result<(), Error>>,
     {
         let connection = self.connection(id);
-        let connect = || async { self.pd.connect_with_store(id).await.map(Store::new).map(Arc::new) };
+        let store = |channel| Arc::new(Store::new(channel, self.message_bytes_max));
+        let connect = || async { Box::pin(self.pd.connect_with_store(id)).await.map(store) };
         let answered = match connection.get_or_init(connect).await {
             Ok(store) => exchange(store.clone()).await,
             Err(error) => Err(Error::StringError(format!("store {id} of TiKV: {error}"))),
         };
-        answered.inspect_err(|_| self.forget_connection(id, &connection))
+        answered.map_err(|error| Failure { error, is_first: self.forget_connection(id, &connection) })
     }
 
     fn connection(&self, id: u64) -> Connection {
@@ -198,23 +221,19 @@ impl Routes {
     }
 
     /// All that a store led: each of them would find out by itself that it is silent, and then wait for an election of its own.
-    fn forget_regions_of(self: &Arc<Self>, id: u64, error: &Error) {
+    fn forget_regions_of(&self, id: u64) -> Vec<Route> {
         let is_led = |route: &Route| route.store_id() == id;
         let mut regions = self.regions.lock();
         let led: Vec<Route> = regions.values().filter(|route| is_led(route)).cloned().collect();
         regions.retain(|route| !is_led(route));
-        // Of a connection that breaks the other stores hear themselves.
-        if is_late(error) && !led.is_empty() {
-            self.wake(stream::iter(led));
-        }
+        led
     }
 
-    fn forget_connection(&self, id: u64, failed: &Connection) {
+    /// Whether it was still in use.
+    fn forget_connection(&self, id: u64, failed: &Connection) -> bool {
         let mut stores = self.stores.lock();
         // Not a connection that was made since.
-        if stores.get(&id).is_some_and(|store| Arc::ptr_eq(store, failed)) {
-            stores.remove(&id);
-        }
+        stores.get(&id).is_some_and(|store| Arc::ptr_eq(store, failed)) && stores.remove(&id).is_some()
     }
 }
 

@@ -274,18 +274,21 @@ fn a_look_up_that_another_watcher_has_overtaken_is_not_taken_for_the_next_event(
 #[test]
 fn what_many_events_replaced_is_looked_up_together() {
     let mut store = Store::new();
-    let keys: Vec<String> = (0..100).map(|number| format!("a{number}")).collect();
+    let keys: Vec<String> = (0..130).map(|number| format!("a{number}")).collect();
     let txn: Vec<_> = keys.iter().map(|key| (key.as_str(), false)).collect();
     store.commit(std::slice::from_ref(&txn));
     let mut session = store.session();
     session.watch(request("a", "b", None)).unwrap();
     store.commit(&[txn]);
     let Some(Update::Events { events, .. }) = poll(&mut session) else { panic!("there are events") };
-    assert_eq!(events.iter().filter(|(_, previous)| previous.is_some()).count(), 100);
-    assert_eq!(*store.past.looked_up_together.lock(), [32, 32, 32, 4]);
+    assert_eq!(events.iter().filter(|(_, previous)| previous.is_some()).count(), 130);
+    assert_eq!(std::mem::take(&mut *store.past.looked_up_together.lock()), [128, 2]);
     store.put("a1");
     assert_eq!(line(poll(&mut session)), "0 [put a1@4<3] 4");
-    assert_eq!(store.past.looked_up_together.lock().len(), 4, "one alone is only asked for");
+    assert_eq!(store.past.looked_up_together.lock().len(), 0, "one alone is only asked for");
+    store.commit(&[keys.iter().map(|key| (key.as_str(), true)).collect()]);
+    assert!(poll(&mut session).is_some());
+    assert_eq!(*store.past.looked_up_together.lock(), [32, 32, 32, 32, 2], "what was deleted may be large");
 }
 
 #[test]
