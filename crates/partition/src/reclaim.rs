@@ -25,7 +25,7 @@ use tracing::{debug, warn};
 use crate::error::ReadFailure;
 use crate::events::reclaimed_of;
 use crate::state::Shared;
-use plan::{Part, Plan};
+use plan::{Interrupted, Part, Plan};
 
 /// One engine batch deletes about this many records, beside the clients' batches.
 pub(crate) const DELETES_PER_BATCH_MAX: usize = 1024;
@@ -51,6 +51,7 @@ pub(crate) struct Reclaimer {
     reclaimed: Reclaimed,
     /// A slot behind that, of which only the record itself is left to be dealt with.
     freed: Option<Slot>,
+    interrupted: Option<Interrupted>,
     /// All is done that readers allowed when they kept the horizon here.
     held_at: Option<Revision>,
     lineage: Lineage,
@@ -83,7 +84,17 @@ impl Reclaimer {
         lineage: Lineage,
         done: Arc<Done>,
     ) -> Reclaimer {
-        Reclaimer { shared, partition, clock, reclaimed, freed: None, held_at: None, lineage, done }
+        Reclaimer {
+            shared,
+            partition,
+            clock,
+            reclaimed,
+            freed: None,
+            interrupted: None,
+            held_at: None,
+            lineage,
+            done,
+        }
     }
 
     /// Reclaims whenever the compacted revision has moved, until `compactions` closes.
@@ -160,7 +171,7 @@ impl Reclaimer {
         }
         let (slots, has_more) = self.slots().await?;
         let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
-        let plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed);
+        let mut plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed);
         drop(slots);
         if !plan.parts.is_empty()
             && !is_planted(PlantedBug::ReclaimsBeforeParent)
@@ -168,9 +179,15 @@ impl Reclaimer {
         {
             return Ok(Stepped::HeldUp);
         }
+        if let Some(interrupted) = &self.interrupted {
+            plan.resume(interrupted);
+        }
         for part in plan.parts {
+            let (last, first_delete) = (plan.last, part.deletes.first().cloned());
+            self.interrupted = first_delete.map(|first_delete| Interrupted { last, first_delete });
             self.commit(part).await?;
         }
+        self.interrupted = None;
         self.freed = plan.freed.or(self.freed);
         Ok(match has_more && plan.freed.is_some() {
             true => Stepped::More,

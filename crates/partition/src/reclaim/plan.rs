@@ -1,4 +1,4 @@
-//! What some slots of a log have freed, in the batches that delete it.
+//! What some slots of a log have freed, in the batches that delete it: the objects in the order of their keys, then the slots.
 
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
@@ -16,9 +16,19 @@ pub(super) struct Plan {
     /// The last slot, if all were below the horizon. What it has replaced goes; it stays itself, and the position before it: it may
     /// be the newest of the log, or lie right before a takeover.
     pub(super) freed: Option<Slot>,
+    /// The last slot that it is of.
+    pub(super) last: Option<Slot>,
 }
 
-/// One batch. It may begin and end within a slot, as one transaction can have deleted any number of keys.
+/// Where a plan was given up. All that it deletes before that is gone.
+pub(super) struct Interrupted {
+    /// Of the plan.
+    pub(super) last: Option<Slot>,
+    /// Of the part that has failed.
+    pub(super) first_delete: Bytes,
+}
+
+/// One batch.
 #[derive(Default)]
 pub(super) struct Part {
     pub(super) deletes: Vec<Bytes>,
@@ -35,13 +45,25 @@ impl Plan {
         freed: Option<Slot>,
     ) -> Plan {
         let mut plan = Plan::default();
-        let mut next_bodies = slots.iter().skip(1).map(|(_, next)| &next.body);
-        for (slot, record) in slots.iter().take_while(|(_, record)| record.revision < horizon) {
-            if let Body::Changes(changes) = &record.body
+        let below = slots.iter().take_while(|(_, record)| record.revision < horizon);
+        let mut changes = Vec::new();
+        for (slot, record) in below.clone() {
+            if let Body::Changes(of_slot) = &record.body
                 && Some(*slot) != freed
             {
-                changes.iter().for_each(|change| plan.free(space, change));
+                changes.extend(
+                    of_slot
+                        .iter()
+                        .filter(|change| !change.previous.is_none() || change.kind == ChangeKind::Delete),
+                );
             }
+        }
+        // TiKV takes two entries of a Raft log for each region that a batch touches. Stable: the changes of a key keep their order.
+        changes.sort_by_key(|change| change.key.as_slice());
+        changes.into_iter().for_each(|change| plan.free(space, change));
+        let mut next_bodies = slots.iter().skip(1).map(|(_, next)| &next.body);
+        for (slot, record) in below {
+            plan.last = Some(*slot);
             let Some(next_body) = next_bodies.next() else {
                 plan.freed = Some(*slot);
                 break;
@@ -57,13 +79,22 @@ impl Plan {
         plan
     }
 
+    /// Leaves out what is done: of a hundred batches a busy TiKV may always refuse one. Only where it ends with the same slot, as further
+    /// ones have keys in between.
+    pub(super) fn resume(&mut self, Interrupted { last, first_delete }: &Interrupted) {
+        if self.last == *last
+            && let Some(failed) =
+                self.parts.iter().position(|part| part.deletes.first() == Some(first_delete))
+        {
+            self.parts.drain(..failed);
+        }
+    }
+
     fn free(&mut self, space: &KeySpace, Change { revision, key, kind, previous }: &Change) {
         let object = |revision: &Revision| space.object_key(key.as_slice(), *revision);
         let replaced = (!previous.is_none()).then(|| object(previous));
         let tombstone = (*kind == ChangeKind::Delete).then(|| object(revision));
-        if replaced.is_some() || tombstone.is_some() {
-            self.add(replaced.into_iter().chain(tombstone), None);
-        }
+        self.add(replaced.into_iter().chain(tombstone), None);
     }
 
     /// Adds what has to be in one batch.
@@ -73,5 +104,45 @@ impl Plan {
         part.deletes.extend(deletes);
         part.through = through.or(part.through);
         self.parts.push(part);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use layout::log::{Epoch, Incarnation};
+    use model::Key;
+
+    use super::*;
+
+    #[test]
+    fn objects_go_by_their_keys_the_older_ones_first_and_the_position_last() {
+        const KEYS: u64 = 400;
+        let (space, partition) = (KeySpace::new("p").unwrap(), PartitionId(1));
+        let key = |number: u64| Key::new(format!("k{number:03}")).unwrap();
+        let slots = [1, 2, 3].map(|slot| {
+            let revision = Revision::new(10 * slot as i64);
+            let deletion = |number| Change {
+                revision,
+                key: key(number),
+                kind: ChangeKind::Delete,
+                previous: revision.previous(),
+            };
+            let body = Body::Changes((0..KEYS).rev().map(deletion).collect());
+            (Slot(slot), LogRecord { epoch: Epoch(1), owner: Incarnation(1), batch: slot, revision, body })
+        });
+        let Plan { parts, .. } = Plan::of((&space, partition), &slots, Revision::new(30), None);
+        let versions =
+            |number| [9, 10, 19, 20].map(|at| space.object_key(key(number).as_slice(), Revision::new(at)));
+        let wanted =
+            (0..KEYS).flat_map(versions).chain([1, 2].map(|slot| space.log_key(partition, Slot(slot))));
+        assert!(parts.iter().flat_map(|part| part.deletes.clone()).eq(wanted));
+        assert_eq!(Vec::from_iter(parts.iter().map(|part| part.through)), [None, Some(Slot(2))]);
+
+        let first_delete = &parts[1].deletes[0];
+        for (last, parts_left) in [(2, 1), (1, 2)] {
+            let mut plan = Plan::of((&space, partition), &slots, Revision::new(30), None);
+            plan.resume(&Interrupted { last: Some(Slot(last)), first_delete: first_delete.clone() });
+            assert_eq!(plan.parts.len(), parts_left, "after a plan through slot {last}");
+        }
     }
 }

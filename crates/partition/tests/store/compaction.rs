@@ -188,6 +188,7 @@ async fn the_log_is_not_read_again_and_again_while_a_reader_holds_the_rest_up() 
 #[tokio::test]
 async fn a_crash_within_a_slot_that_has_freed_much_raises_no_key_from_the_dead() {
     let machine = Machine::start(forgetful()).await;
+    // Three records of each key go, so the first batch of 1,024 ends among those of one.
     for _ in 0..2 {
         put_many(&machine, 1500).await;
     }
@@ -337,4 +338,18 @@ async fn who_waits_for_space_is_told_of_a_damaged_slot_that_is_in_the_way() {
     machine.store.system.compact(Revision::new(6)).await.unwrap();
     let told = machine.store.keys.reclaimed(Revision::new(6)).await;
     assert!(matches!(told, Err(ReadFailure::Corrupt(_))), "{told:?}");
+}
+
+#[tokio::test]
+async fn reclaiming_gets_on_although_every_other_batch_is_refused() {
+    const REFUSALS: usize = 20;
+    let machine = Machine::start(forgetful()).await;
+    for _ in 0..4 {
+        put_many(&machine, 1500).await;
+    }
+    let compacted = machine.put("other", "x").await;
+    machine.engine.script_commits([CommitFault::Pass, CommitFault::Refused].repeat(REFUSALS));
+    machine.compact(compacted.get()).await;
+    assert_eq!(machine.engine.counts().refused, 5, "one for each batch");
+    assert_eq!(machine.objects().await.len(), 1500 + 1);
 }
