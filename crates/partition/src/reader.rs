@@ -1,13 +1,15 @@
 //! Reads at one exact revision: from the index while that reaches back so far, else from the object records.
 
+mod objects;
+mod scanned;
+
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{Direction, KeySpan, Scan, Snapshot};
-use layout::object::{Object, meta_of};
-use layout::{KeySpace, Span};
+use layout::KeySpace;
+use layout::object::Object;
 use model::{Key, KeyMeta, KeyRange, RangeOp, ReadRevision, Revision};
 
 use crate::ANSWER_BYTES_MAX;
@@ -17,20 +19,13 @@ use crate::pins::Pin;
 use crate::range::{certain_bytes, finish, value_bytes, versions_needed, wants_values};
 use crate::state::{Rest, Shared};
 use crate::values::Found;
+pub(crate) use scanned::KeptScans;
 
 /// One look at the index takes at most this many keys, so that a long list holds writers up for well under a
 /// millisecond at a time.
 const KEYS_PER_LOOK_MAX: usize = 2048;
 /// And so many where it only counts them, which it has to where keys were written since the revision.
 const KEYS_PER_COUNT_MAX: usize = 32_768;
-/// One step over the object records takes at most this many.
-const RECORDS_PER_STEP_MAX: usize = 4096;
-/// A step for few keys takes this many records for each: enough for keys that are written now and then.
-const RECORDS_PER_KEY: usize = 8;
-/// But at least this many.
-const RECORDS_PER_STEP_MIN: usize = 64;
-/// And reads at most this many of them at a time, so that it holds little more than it may return.
-const OBJECTS_PER_READ_MAX: usize = 32;
 
 /// A reader's hold on the state at one revision. What it needs is not reclaimed while it lives.
 pub struct View {
@@ -75,13 +70,6 @@ pub(crate) fn put_in(space: &KeySpace, key: &Bytes, record: &Bytes) -> Result<By
 pub(crate) struct Page {
     pub(crate) found: Vec<Found>,
     pub(crate) rest: Option<KeyRange>,
-}
-
-/// A version that a step over the object records found: the newest of its key that is not above the revision.
-struct Version {
-    key: Key,
-    revision: Revision,
-    object_key: Bytes,
 }
 
 impl View {
@@ -274,21 +262,6 @@ impl View {
         is_known.then(|| state.index.count_some(range, self.revision, KEYS_PER_COUNT_MAX))
     }
 
-    async fn count_in_engine(&self, range: &KeyRange) -> Result<usize, ReadFailure> {
-        let mut count = 0;
-        let mut rest = Some(range.clone());
-        while let Some(range) = rest {
-            let limits = ChunkLimits { keys_max: usize::MAX, bytes_max: usize::MAX, keys_only: true };
-            let Page { found, rest: after } = self.page(&range, limits).await?;
-            (count, rest) = (count + found.len(), after);
-            drop(found);
-            if rest.is_some() {
-                tokio::task::yield_now().await;
-            }
-        }
-        Ok(count)
-    }
-
     /// The next versions of `range`, in the order of their keys; there may be none although there is a rest.
     async fn page(&self, range: &KeyRange, limits: ChunkLimits) -> Result<Page, ReadFailure> {
         if range.is_empty() {
@@ -300,24 +273,6 @@ impl View {
             // In a box, as all that is large and rare: else every read would take room for it.
             None => Box::pin(self.page_of_engine(range, limits)).await,
         }
-    }
-
-    async fn page_of_engine(&self, range: &KeyRange, limits: ChunkLimits) -> Result<Page, ReadFailure> {
-        let snapshot = self.shared.engine.snapshot().await?;
-        let page = self.page_of_objects(snapshot.as_ref(), range, limits).await;
-        // Read last in the same snapshot: below the compacted revision, versions may have been missing above.
-        match self.shared.values.compacted_in(snapshot.as_ref()).await? {
-            Some(compacted) if self.revision < compacted && !self.is_held_in(snapshot.as_ref()).await? => {
-                Err(ReadFailure::Compacted(compacted))
-            }
-            _ => page,
-        }
-    }
-
-    /// Whether the pin has kept what this view needs: it counts for what this process reclaims, and that is all there is
-    /// from when it took the partition over until somebody else does.
-    async fn is_held_in(&self, snapshot: &dyn Snapshot) -> Result<bool, ReadFailure> {
-        Ok(self.pin.counts && self.shared.is_leader_in(snapshot).await?)
     }
 
     fn page_of_index(&self, range: &KeyRange, limits: ChunkLimits) -> Option<Page> {
@@ -344,200 +299,6 @@ impl View {
             ControlFlow::Break(())
         });
         Some(Page { found, rest: last.and_then(|last| range.rest_after(&last)) })
-    }
-
-    /// The versions as the object records tell them: of each key the newest that is not above the revision.
-    async fn page_of_objects(
-        &self,
-        snapshot: &dyn Snapshot,
-        range: &KeyRange,
-        limits: ChunkLimits,
-    ) -> Result<Page, ReadFailure> {
-        if range.is_single()
-            && let Ok(key) = Key::new(range.start().clone())
-        {
-            let version = self.newest_version(snapshot, &key).await?.into_iter().collect();
-            let (found, _) = self.live_versions(snapshot, version, limits).await?;
-            return Ok(Page { found, rest: None });
-        }
-        let Span { start, end } = self.shared.space.object_span(range);
-        let records_max =
-            limits.keys_max.saturating_mul(RECORDS_PER_KEY).clamp(RECORDS_PER_STEP_MIN, RECORDS_PER_STEP_MAX);
-        let span = KeySpan { start, end: Some(end) };
-        let (records, complete) = self.object_keys(snapshot, span, records_max).await?;
-        let mut versions: Vec<Version> = Vec::new();
-        for object_key in records {
-            let (key, revision) = self.shared.space.decode_object_key(&object_key)?;
-            if let Some(last) = versions.last_mut()
-                && last.key == key
-            {
-                if revision <= self.revision {
-                    (last.revision, last.object_key) = (revision, object_key);
-                }
-                continue;
-            }
-            versions.push(Version { key, revision, object_key });
-        }
-        // The last key's versions may go on in the next step.
-        let resume_at = if complete { None } else { self.split_key(snapshot, &mut versions).await? };
-        versions.retain(|version| version.revision <= self.revision);
-        let (found, cut_at) = self.live_versions(snapshot, versions, limits).await?;
-        let rest = cut_at.or(resume_at).and_then(|key| range.starting_at(&key));
-        Ok(Page { found, rest })
-    }
-
-    /// The keys of the next object records, and whether these are all.
-    async fn object_keys(
-        &self,
-        snapshot: &dyn Snapshot,
-        mut span: KeySpan,
-        records_max: usize,
-    ) -> Result<(Vec<Bytes>, bool), ReadFailure> {
-        loop {
-            let scan = Scan {
-                span,
-                direction: Direction::Forward,
-                records_max,
-                bytes_max: usize::MAX,
-                values: false,
-            };
-            let page = snapshot.scan(&scan).await?;
-            match page.next {
-                // An engine may stop anywhere.
-                Some(next) if page.records.is_empty() => span = next,
-                next => return Ok((page.records.into_iter().map(|(key, _)| key).collect(), next.is_none())),
-            }
-        }
-    }
-
-    /// The step ended within the versions of a key: that key is left for the next one, unless it fills a step by
-    /// itself; then its newest version is looked up from behind. Returns where the next step begins.
-    async fn split_key(
-        &self,
-        snapshot: &dyn Snapshot,
-        versions: &mut Vec<Version>,
-    ) -> Result<Option<Key>, ReadFailure> {
-        let Some(Version { key, .. }) = versions.pop() else { return Ok(None) };
-        if !versions.is_empty() {
-            return Ok(Some(key));
-        }
-        versions.extend(self.newest_version(snapshot, &key).await?);
-        Ok(Some(key.successor()))
-    }
-
-    /// The newest version of `key` that is not above the revision, which may be a deletion.
-    async fn newest_version(
-        &self,
-        snapshot: &dyn Snapshot,
-        key: &Key,
-    ) -> Result<Option<Version>, ReadFailure> {
-        let space = &self.shared.space;
-        let start = space.object_span(&KeyRange::single(key)).start;
-        let end = space.object_key(key.as_slice(), self.revision.next());
-        let span = KeySpan { start, end: Some(end) };
-        let newest = snapshot.first(span, Direction::Backward, false).await?;
-        let Some((object_key, _)) = newest else { return Ok(None) };
-        let (key, revision) = space.decode_object_key(&object_key)?;
-        Ok(Some(Version { key, revision, object_key }))
-    }
-
-    /// Of `versions`, those that are no deletions, with their facts; and the first key that was left out because of
-    /// a limit.
-    async fn live_versions(
-        &self,
-        snapshot: &dyn Snapshot,
-        versions: Vec<Version>,
-        limits: ChunkLimits,
-    ) -> Result<(Vec<Found>, Option<Key>), ReadFailure> {
-        let mut found = Vec::with_capacity(versions.len().min(limits.keys_max));
-        let mut bytes = 0;
-        let mut rest = versions.as_slice();
-        while let Some(first) = rest.first() {
-            if !found.is_empty() && (bytes >= limits.bytes_max || found.len() == limits.keys_max) {
-                return Ok((found, Some(first.key.clone())));
-            }
-            let (keys_max, bytes_max) =
-                (limits.keys_max - found.len(), limits.bytes_max.saturating_sub(bytes));
-            let known = self.known_to_index(rest, ChunkLimits { keys_max, bytes_max, ..limits });
-            let group = rest.split_off(..known.len()).unwrap_or_default();
-            let unknown = group.iter().zip(&known).filter(|(_, meta)| meta.is_none());
-            let object_keys: Vec<Bytes> = unknown.map(|(version, _)| version.object_key.clone()).collect();
-            // On TiKV even a read of nothing asks PD.
-            let records =
-                if object_keys.is_empty() { Vec::new() } else { snapshot.get_many(&object_keys).await? };
-            let mut records = records.into_iter();
-            for (version, meta) in group.iter().zip(known) {
-                if found.len() == limits.keys_max {
-                    return Ok((found, Some(version.key.clone())));
-                }
-                let next = match meta {
-                    Some(meta) => Some(version.found(meta, None, limits.keys_only)),
-                    None => {
-                        self.live_version(snapshot, version, records.next().flatten(), limits.keys_only)
-                            .await?
-                    }
-                };
-                bytes += next.as_ref().map_or(0, |found| found.len(limits.keys_only));
-                found.extend(next);
-            }
-        }
-        Ok((found, None))
-    }
-
-    /// Most keys still have the version that they had: the index knows that it is one, and all about it.
-    ///
-    /// Of the first of `versions`, at least one: so many that the others among them fill one read, or that there is no `room` for more.
-    fn known_to_index(&self, versions: &[Version], room: ChunkLimits) -> Vec<Option<KeyMeta>> {
-        let state = self.shared.state.read();
-        let (mut known, mut unknown, mut bytes) = (Vec::new(), 0, 0);
-        for version in versions.iter().take(KEYS_PER_LOOK_MAX) {
-            let meta = state.index.newest(version.key.as_slice());
-            let meta = meta.filter(|meta| meta.mod_revision == version.revision);
-            known.push(meta);
-            match meta {
-                Some(_) if room.keys_only => bytes += version.key.as_slice().len(),
-                Some(meta) => bytes += version.key.as_slice().len() + meta.value_len as usize,
-                None => unknown += 1,
-            }
-            // The unknown ones may all be deletions.
-            if unknown == OBJECTS_PER_READ_MAX
-                || known.len() - unknown >= room.keys_max
-                || bytes >= room.bytes_max
-            {
-                break;
-            }
-        }
-        known
-    }
-
-    /// What the record of a version says; `None` where it is a deletion.
-    async fn live_version(
-        &self,
-        snapshot: &dyn Snapshot,
-        version: &Version,
-        record: Option<Bytes>,
-        keys_only: bool,
-    ) -> Result<Option<Found>, ReadFailure> {
-        let object_key = &version.object_key;
-        let Some(record) = record else {
-            return Err(self.shared.values.explain_absence(snapshot, object_key, self.revision).await);
-        };
-        let Object::Put(key_value) = self.shared.space.decode_object(object_key, &record)? else {
-            return Ok(None);
-        };
-        let meta = meta_of(&key_value).map_err(|why| {
-            ReadFailure::Corrupt(format!("the object record {}: {why}", object_key.escape_ascii()))
-        })?;
-        Ok(Some(version.found(meta, Some(key_value), keys_only)))
-    }
-}
-
-impl Version {
-    fn found(&self, meta: KeyMeta, key_value: Option<Bytes>, keys_only: bool) -> Found {
-        match keys_only {
-            true => Found::key_only(self.key.as_slice(), meta),
-            false => Found { object_key: self.object_key.clone(), meta, key_value },
-        }
     }
 }
 

@@ -24,10 +24,11 @@ use crate::index::Index;
 use crate::open::BatchLimits;
 use crate::pins::{Pin, Pins};
 use crate::previous::PreviousVersions;
+use crate::reader::KeptScans;
 use crate::reclaim::RECLAIMING_AT_ONCE_MAX;
 use crate::values::Values;
-pub(crate) use rests::Rest;
 use rests::Rests;
+pub(crate) use rests::{Rest, copy_of};
 
 /// A process that does not lead waits so long for what the leader has acknowledged to arrive; then the read fails. A
 /// stream that broke is made anew well within it.
@@ -61,6 +62,7 @@ pub(crate) struct Shared {
     pub(crate) pins: Arc<Pins>,
     pub(crate) previous: PreviousVersions,
     pub(crate) rests: Rests,
+    pub(crate) scans: KeptScans,
     pub(crate) step_ends: StepEnds,
     pub(crate) log_ends: LogEnds,
     /// A permit for each partition that is being reclaimed.
@@ -194,6 +196,7 @@ impl Shared {
             pins: Arc::default(),
             previous: PreviousVersions::default(),
             rests: Rests::default(),
+            scans: KeptScans::default(),
             step_ends: StepEnds::default(),
             log_ends: LogEnds::default(),
             reclaiming: Arc::new(Semaphore::new(RECLAIMING_AT_ONCE_MAX)),

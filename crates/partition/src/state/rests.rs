@@ -55,7 +55,7 @@ fn is_of_list((at, of, _): &(Revision, KeyRange, usize), revision: Revision, ran
 }
 
 /// One that shares no bytes with a request; none of one that is not worth keeping.
-fn copy_of(range: &KeyRange) -> Option<KeyRange> {
+pub(crate) fn copy_of(range: &KeyRange) -> Option<KeyRange> {
     let end = match range.end() {
         RangeEnd::Before(end) => Some(end),
         RangeEnd::Unbounded => None,

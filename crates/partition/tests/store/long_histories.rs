@@ -84,7 +84,7 @@ async fn who_reads_a_list_in_pieces_has_its_rest_counted_once() {
     assert!(reads_for_all < 20, "{reads_for_all} reads for keys of which the index knows all");
     // Other servers were asked for the two pieces in between.
     let (left, reads) = list.piece(KeyRange::from(&key("0039").successor())).await;
-    assert_eq!((left, reads), (4960, reads_for_own));
+    assert_eq!((left, reads), (4960, reads_for_own - 2), "only the count scans, and asks what is compacted");
 }
 
 #[tokio::test]
@@ -95,6 +95,38 @@ async fn keys_that_were_written_since_are_read_together_however_far_apart_they_l
     let (count, reads) = list.piece(KeyRange::all()).await;
     assert_eq!(count, 5000);
     assert!(reads < 30, "{reads} reads for 167 keys");
+}
+
+#[tokio::test]
+async fn a_count_reads_no_key_that_was_only_updated_since_and_takes_none_that_was_created_anew() {
+    let list = OldList::without(KeyRange::below("0020")).await;
+    let puts = (0..5000).map(|number| put_op(&format!("{number:04}"), "y", LeaseId::NONE));
+    list.0.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap();
+    list.0.delete("3000").await;
+    list.0.put("3000", "z").await;
+    let (count, reads) = list.piece(KeyRange::all()).await;
+    assert_eq!(count, 4980);
+    assert!(reads < 25, "{reads} reads");
+}
+
+#[tokio::test]
+async fn the_next_piece_goes_on_in_what_was_scanned_for_the_one_before() {
+    let list = OldList::without(KeyRange::below("0")).await;
+    list.piece(KeyRange::all()).await;
+    let (_, reads) = list.piece(KeyRange::from(&key("0009").successor())).await;
+    assert_eq!(reads, 3, "two snapshots, and the values");
+}
+
+#[tokio::test]
+async fn a_deletion_that_is_reclaimed_between_two_pieces_of_a_view_is_not_missed() {
+    for compacted_beyond in [0, 1] {
+        let OldList(machine, deleted) = OldList::without(KeyRange::between(&key("0015"), "0020")).await;
+        machine.put("later", "x").await;
+        let view = machine.store.keys.view(ReadRevision::At(deleted.next())).await.unwrap();
+        let rest = view.facts(&KeyRange::all(), 10).await.unwrap().rest.unwrap();
+        machine.compact(view.revision().get() + compacted_beyond).await;
+        assert_eq!(view.facts(&rest, 10).await.unwrap().keys[5].0, key("0020"));
+    }
 }
 
 #[tokio::test]
