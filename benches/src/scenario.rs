@@ -8,6 +8,7 @@ mod history;
 mod objects;
 mod pods;
 mod raw;
+mod scattered;
 mod sizes;
 mod stage;
 mod starts;
@@ -44,6 +45,7 @@ enum Play {
     WatchStart,
     Expiry { row: &'static str, lease_keys: u64 },
     Compaction,
+    Scattered,
     Start,
     Fleet,
     Takeover { row: &'static str, is_killed: bool },
@@ -224,13 +226,8 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     for fan_out @ (row, ..) in watches::ROWS {
         add(row, about, &[row], 512, Play::WatchFanOut(fan_out));
     }
-    add(
-        "idle watchers",
-        "the memory of watchers that hear nothing",
-        &[watches::IDLE_ROW],
-        512,
-        Play::WatchIdle,
-    );
+    let about = "the memory of watchers that hear nothing";
+    add("idle watchers", about, &[watches::IDLE_ROW], 512, Play::WatchIdle);
     let about = "watches that begin in the past";
     add("old watches", about, &watches::PAST_ROWS, 512, Play::WatchStart);
     let about = "updates while many keys expire";
@@ -239,6 +236,8 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     }
     let about = "updates while history is compacted again and again";
     add("compaction", about, &["compaction/updates"], 512, Play::Compaction);
+    let about = "behind updates all over a store and a restart: lists of the past, a watch, a compaction";
+    add("scattered", about, &scattered::ROWS, 2048, Play::Scattered);
     let rows = ["start/killed", "start/clean"];
     add("start", "the start of a server on many keys", &rows, 512, Play::Start);
     let about = "what each server of a fleet pays, by where clients are and who owns their keys";
@@ -352,6 +351,7 @@ impl Scenario {
                 history::expiry(stage, row, lease_keys, self.value_bytes).await
             }
             Play::Compaction => history::compaction(stage, self.value_bytes).await,
+            Play::Scattered => scattered::play(stage, self.value_bytes).await,
             Play::Start => starts::play(stage, self.value_bytes).await,
             Play::Fleet => fleet::play(stage, self.value_bytes).await,
             Play::Takeover { row, is_killed } => {

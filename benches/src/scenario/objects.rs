@@ -20,7 +20,7 @@ pub(super) const MANY: usize = 300;
 /// Objects that this process has written, and at which revision.
 #[derive(Default)]
 pub(super) struct Objects {
-    kind: Kind,
+    pub(super) kind: Kind,
     value: Bytes,
     /// What is added to a number in its key.
     offset: u64,

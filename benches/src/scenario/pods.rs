@@ -50,7 +50,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     let link = stage.link.clone();
     // No row is the first one to read them.
     if ROWS.iter().any(|row| (row.starts_with("list") || row.starts_with("stream")) && stage.wants(row)) {
-        tokio::time::timeout(stage.scale.row_time_max, pages(&link)).await.unwrap_or(Ok(0))?;
+        tokio::time::timeout(stage.scale.row_time_max, pages(&link, 0)).await.unwrap_or(Ok(0))?;
     }
     for (row, streamed) in [("list/alone", false), ("stream/alone", true)] {
         if stage.wants(row) {
@@ -105,13 +105,7 @@ pub(super) fn listing(
 ) -> impl Future<Output = Result<Driven, Error>> + use<> {
     let link = link.clone();
     async move {
-        let operation = move |turn: Turn| async move {
-            let found = if streamed { stream(&turn.link).await? } else { pages(&turn.link).await? };
-            match found == pods {
-                true => Ok(Some(found)),
-                false => Err(format!("a list has {found} objects of {pods}").into()),
-            }
-        };
+        let operation = move |turn: Turn| async move { list(&turn.link, 0, streamed, pods).await.map(Some) };
         drive(&link, Pace::full(1, time), operation).await
     }
 }
@@ -133,10 +127,19 @@ async fn listing_apart(
     tokio::task::spawn_blocking(list).await?
 }
 
+/// Lists the pods at a revision, or with 0 the newest, which have to be so many.
+pub(super) async fn list(link: &Link, revision: i64, streamed: bool, pods: u64) -> Result<u64, Error> {
+    let found = if streamed { stream(link, revision).await? } else { pages(link, revision).await? };
+    match found == pods {
+        true => Ok(found),
+        false => Err(format!("a list has {found} objects of {pods}").into()),
+    }
+}
+
 /// Page by page, all at the revision of the first.
-async fn pages(link: &Link) -> Result<u64, Error> {
+async fn pages(link: &Link, mut revision: i64) -> Result<u64, Error> {
     let (mut key, range_end) = PODS.bounds();
-    let (mut revision, mut found) = (0, 0);
+    let mut found = 0;
     loop {
         let request = RangeRequest {
             key: key.clone(),
@@ -167,9 +170,9 @@ fn after(key: &[u8]) -> Bytes {
 }
 
 /// As one stream.
-async fn stream(link: &Link) -> Result<u64, Error> {
+async fn stream(link: &Link, revision: i64) -> Result<u64, Error> {
     let (key, range_end) = PODS.bounds();
-    let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+    let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
     let mut stream = link.connection(0)?.begin(&link.range_stream, Some(&request)).await?;
     let mut found = 0;
     while let Some(piece) = stream.next::<RangeStreamResponse>().await? {

@@ -241,28 +241,34 @@ pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> 
 }
 
 /// One watch after the other, each of all updates of these objects, which begin at the revision `from`.
-async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, objects: &Objects) -> Result<(), Error> {
-    let (link, newest, updates) = (stage.link.clone(), objects.newest(), objects.updates());
-    let operation = move |turn: Turn| async move {
-        let link = &turn.link;
-        let mut stream = link.connection(0)?.begin::<WatchRequest>(&link.watch, None).await?;
-        stream.send(&watch(OTHERS, from, false))?;
-        let (mut events, mut last) = (0, 0);
-        while last < newest {
-            let response: WatchResponse = stream.next().await?.ok_or("a watch ended")?;
-            if response.canceled {
-                return Err(format!("a watch was cancelled: {}", response.cancel_reason).into());
-            }
-            events += response.events.len() as u64;
-            last =
-                response.events.last().and_then(|event| event.kv.as_ref()).map_or(last, |kv| kv.mod_revision);
-        }
-        match events == updates {
-            true => Ok(Some(events)),
-            false => Err(format!("a watch has {events} events of {updates}").into()),
-        }
+async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, objects: &Rc<Objects>) -> Result<(), Error> {
+    let (link, objects) = (stage.link.clone(), objects.clone());
+    let operation = move |turn: Turn| {
+        let objects = objects.clone();
+        async move { replay(&turn.link, &objects, from, false).await.map(Some) }
     };
     let pace = Pace::full(1, stage.scale.phase);
     stage.measure(row, async move { drive(&link, pace, operation).await }).await?;
     Ok(())
+}
+
+/// One watch of all updates of these objects, which begin at the revision `from`. Returns how many they are.
+pub(super) async fn replay(link: &Link, objects: &Objects, from: i64, prev_kv: bool) -> Result<u64, Error> {
+    let mut stream = link.connection(0)?.begin::<WatchRequest>(&link.watch, None).await?;
+    stream.send(&watch(objects.kind, from, prev_kv))?;
+    let (newest, updates, mut events, mut last) = (objects.newest(), objects.updates(), 0, 0);
+    while last < newest {
+        let response: WatchResponse = stream.next().await?.ok_or("a watch ended")?;
+        if response.canceled {
+            return Err(format!("a watch was cancelled: {}", response.cancel_reason).into());
+        }
+        let whole =
+            response.events.iter().filter(|event| !prev_kv || objects.is_whole(event.prev_kv.as_ref()));
+        events += whole.count() as u64;
+        last = response.events.last().and_then(|event| event.kv.as_ref()).map_or(last, |kv| kv.mod_revision);
+    }
+    match events == updates {
+        true => Ok(events),
+        false => Err(format!("a watch has {events} whole events of {updates}").into()),
+    }
 }
