@@ -78,6 +78,25 @@ func TestOwnersWhoseEngineFailsWhileRegionsAreSplitAndMoved(t *testing.T) {
 	})
 }
 
+// forgetful servers ask the engine for every value, old state and missed event, as those of a large store mostly do.
+var forgetful = []harness.Option{harness.Flags("--cache-bytes", "0", "--history-bytes", "0")}
+
+func TestAFleetThatReadsAllFromAnEngineThatFails(t *testing.T) {
+	play(t, scenario{
+		traffic:    traffic.Kubernetes,
+		options:    forgetful,
+		fleetOn:    harness.StartTikvWithFaults(t),
+		strike:     inTurn(moveRegions, failTheEngine, splitAndMove, failTheEngine),
+		strikesMin: 4,
+	})
+}
+
+func TestAFleetOnARealTikvThatReadsAllFromStoresThatDieAndSleep(t *testing.T) {
+	cluster := realCluster{harness.StartTikvCluster(t)}
+	strike := inTurn(moveRegions, cluster.killAStore, cluster.stopAStore)
+	play(t, scenario{traffic: traffic.Kubernetes, options: forgetful, fleetOn: cluster.Tikv, strike: strike, strikesMin: 3})
+}
+
 func TestAFleetOnARealTikvWhoseStoresDieAndSleep(t *testing.T) {
 	cluster := realCluster{harness.StartTikvCluster(t)}
 	play(t, scenario{
