@@ -291,7 +291,9 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
         for _ in 0..20 {
             cluster.admin("/clear");
             put(&channel, key, "x").await.unwrap();
-            let calls: BTreeMap<String, u64> = serde_json::from_str(&cluster.admin("/counts")).unwrap();
+            let mut calls: BTreeMap<String, u64> = serde_json::from_str(&cluster.admin("/counts")).unwrap();
+            // No call, and counted behind the answer.
+            calls.remove("BatchCommandsDone");
             costs.push((calls.values().sum::<u64>(), calls));
         }
         costs.sort();
