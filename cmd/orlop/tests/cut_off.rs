@@ -11,7 +11,7 @@ mod program;
 mod proxy;
 
 use base::{PlantedBug, is_found_by};
-use clients::{get, pause, put, wanting_a_leader};
+use clients::{connect, events_until, get, pause, put, try_get, wanting_a_leader, watch_range};
 use cluster::Cluster;
 use members::{Member, PATIENT, members, members_with};
 use proto::etcdserverpb::cluster_client::ClusterClient;
@@ -19,6 +19,8 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, MemberListRequest, RangeRequest};
+use proto::peer::ConfirmRequest;
+use proto::peer::peer_client::PeerClient;
 use proxy::start_behind_proxy_with;
 use rustix::process::Signal;
 
@@ -47,6 +49,51 @@ async fn a_write_whose_answer_is_lost_between_servers_happens_once() {
 fn without_r27_it_happens_twice() {
     let test = "a_write_whose_answer_is_lost_between_servers_happens_once";
     assert!(is_found_by(PlantedBug::SentAgain, test).unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_reaches_only_tikv_follows_all_logs_and_says_of_nothing_that_it_is_the_newest() {
+    let cluster = Cluster::start();
+    let flags = ["--initial-partition-splits=b,c", "--partition-owners=leader"];
+    let (leader, network) = start_behind_proxy_with(&cluster, "a", &flags).await;
+    let cut_off = Member::start(&cluster, "b");
+    cut_off.ready().await;
+    let (to_leader, channel) = (leader.connect().await, cut_off.connect().await);
+    let mut watch = watch_range(&channel, "a", "z", 0).await;
+    assert!(watch.message().await.unwrap().unwrap().created);
+    network.cut();
+    for _round in 0..2 {
+        let mut written = Vec::new();
+        for key in ["c", "a", "b", "a", "last"] {
+            written.push((put(&to_leader, key, key).await.unwrap(), key.to_owned()));
+        }
+        while cut_off.metric("etcd_debugging_mvcc_current_revision") < written[4].0.try_into().ok() {
+            pause().await;
+        }
+        assert_eq!(events_until(&mut watch, |value| value == "last").await, written);
+    }
+    // R28: nor does it know when "from now on" is.
+    let mut from_now = watch_range(&channel, "a", "z", 0).await;
+    let (read, created) = tokio::join!(try_get(&channel, "a"), from_now.message());
+    assert_eq!([read.unwrap_err().code(), created.unwrap_err().code()], [tonic::Code::Unavailable; 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_cannot_see_that_it_was_replaced_confirms_no_revision_to_others() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_all();
+    let [blind] = members(&cluster.second_entrance(), ["a"]).await;
+    let other = Member::start(&cluster, "b");
+    other.ready().await;
+    let question = ConfirmRequest { cluster_id: blind.status().await.header.unwrap().cluster_id };
+    let mut peer = PeerClient::new(connect(&blind.peer).await);
+    peer.confirm(question).await.unwrap();
+    cluster.admin(&format!("/cut?region={region}"));
+    while !other.leads().await {
+        pause().await;
+    }
+    let refused = peer.confirm(question).await.unwrap_err();
+    assert!(refused.message().contains("has run out"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

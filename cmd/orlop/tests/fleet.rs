@@ -757,7 +757,6 @@ async fn one_that_lost_the_leaders_stream_finds_it_in_the_logs_of_several_partit
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_that_lost_the_leaders_stream_is_sent_what_the_leader_remembers() {
-    // The log of a single partition is also read while there is no connection.
     let two_logs = ["--initial-partition-splits=m", "--partition-owners=leader"];
     assert_eq!(values_read_after_a_sleep(&two_logs).await, 0);
 }
@@ -766,7 +765,8 @@ async fn one_that_lost_the_leaders_stream_is_sent_what_the_leader_remembers() {
 async fn values_read_after_a_sleep(of_leader: &[&str]) -> u64 {
     let cluster = Cluster::start();
     let [leader] = members_with(&cluster, ["a"], of_leader).await;
-    let follower = Member::start(&cluster, "b");
+    // It waits for a new stream, however slow the machine is.
+    let follower = Member::start_with(&cluster, "b", &[PATIENT]);
     follower.ready().await;
     let (to_leader, to_follower) = (leader.connect().await, follower.connect().await);
     let start = put(&to_leader, "k", "start").await.unwrap();

@@ -244,7 +244,8 @@ impl Checking<'_> {
             );
             self.found(order(text));
         }
-        if record.revision < last.revision {
+        // A leader of a version before ADR 0039 writes 1 there.
+        if record.revision < last.revision && partition != PartitionId::SYSTEM {
             let text = format!(
                 "slot {} of partition {} has revision {} after {}",
                 slot.0, partition.0, record.revision, last.revision

@@ -74,7 +74,8 @@ pub struct LogRecord {
     pub owner: Incarnation,
     /// The owner's name for this record, by which it knows its own after an unclear outcome.
     pub batch: u64,
-    /// The partition's revision when this slot is applied: that of the last change in this slot or before it.
+    /// The partition's revision when this slot is applied: that of the last change in this slot or before it. In the system
+    /// partition, one that a leader had published before.
     pub revision: Revision,
     /// What happened.
     pub body: Body,

@@ -140,26 +140,6 @@ impl Shared {
             .collect())
     }
 
-    /// The revision with the slot before the newest one, of a store with one partition: with several, no log alone tells
-    /// what has been published. `None` then.
-    pub(crate) async fn revision_before_newest(&self) -> Result<Option<Revision>, ReadFailure> {
-        let snapshot = self.engine.snapshot().await?;
-        let map = partition_map(snapshot.as_ref(), &self.space).await?;
-        let (Some(partition), 1) = (map.id(0), map.count()) else { return Ok(None) };
-        let span = self.space.log_span(partition, Slot(0));
-        let scan = Scan {
-            span: KeySpan { start: span.start, end: Some(span.end) },
-            direction: Direction::Backward,
-            records_max: 2,
-            bytes_max: usize::MAX,
-            values: true,
-        };
-        let records = snapshot.scan(&scan).await?.records;
-        // One slot alone is the first, which only founds.
-        let Some((key, value)) = records.get(1).or(records.first()) else { return Ok(Some(Revision::FIRST)) };
-        Ok(Some(self.space.decode_log(key, value)?.revision))
-    }
-
     fn events_in_memory(&self, from: Revision, range: &KeyRange) -> Option<EventsPage> {
         let state = self.state.read();
         if from <= state.history.floor() {

@@ -77,7 +77,7 @@ pub use migration::{Arrival, Copied, Ending, Migration, MigrationFailure, Page, 
 pub use open::{BatchLimits, Candidate, OpenFailure, Presence, Settings, Store, World};
 pub use outcome::{BranchOutcome, OpOutcome, RangeOutcome, TxnOutcome};
 pub use reader::{Chunk, ChunkKeys, ChunkLimits, Facts, Listed, View};
-pub use replica::{Applied, Replica, Through, event_of};
+pub use replica::{Applied, Replica, event_of};
 pub use role::{Authority, Confirmed};
 pub use sequencer::Detached;
 pub use splitting::SplitFailure;

@@ -24,7 +24,7 @@ use crate::assignments::Assignments;
 use crate::error::ReadFailure;
 use crate::leadership::{LeaderLease, Leadership, NotConfirmed};
 use crate::ownership::Ownership;
-use crate::replica::{Replica, Through};
+use crate::replica::Replica;
 use crate::role::{Authority, Confirmed, Role};
 use crate::system::System;
 use crate::user_keys::UserKeys;
@@ -273,7 +273,7 @@ impl Store {
         match self.role.ask().await? {
             Confirmed { revision, .. } if revision >= loaded => {
                 // What was on its way below, in other partitions, is there too.
-                let filled = self.replica.catch_up(Through::Published(loaded)).await;
+                let filled = self.replica.catch_up(loaded).await;
                 filled.map(drop).map_err(|_| NotConfirmed::Behind)
             }
             _ => Err(NotConfirmed::Behind),
@@ -317,6 +317,12 @@ impl Store {
     /// Has the candidate look at the log at once: there is reason to believe that the leader has gone.
     pub fn look_now(&self) {
         self.role.look_now();
+    }
+
+    /// How far the [replica](Store::replica) may follow the logs without a stream: what a leader has confirmed, or named in the last
+    /// heartbeat that the [`Candidate`] has seen (ADR 0039).
+    pub fn published_by_leader(&self) -> Revision {
+        self.role.published()
     }
 }
 

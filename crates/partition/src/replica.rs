@@ -28,20 +28,6 @@ pub enum Applied {
     Gap,
 }
 
-/// How far a replica may follow the log.
-///
-/// What is in the log is durable, but the owner may not know yet, and answer a read without it: who has seen it here would
-/// see it vanish there. So as long as there may be an owner that answers, only what it has published is shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Through {
-    /// What the owner said that it has published.
-    Published(Revision),
-    /// All but the newest slot: an owner publishes what is in a slot before it writes the next one, and what was there
-    /// when another one took over is the first thing that this one knows. Of several partitions no log tells this: then
-    /// there is nothing to be followed without the owner's word.
-    AllButNewest,
-}
-
 /// What feeds the state while another process owns the keys. Cheap to clone.
 ///
 /// Whatever order batches come in, from the owner and from the log at once, each becomes visible once, in order, and
@@ -103,8 +89,8 @@ impl Replica {
     }
 
     /// How far to catch up for a batch that has met a gap. It may begin below what was loaded, and says that all of that is published.
-    pub fn before(&self, batch: &EventBatch) -> Through {
-        Through::Published(batch.after.max(self.position()))
+    pub fn before(&self, batch: &EventBatch) -> Revision {
+        batch.after.max(self.position())
     }
 
     fn apply_now(&self, batch: Arc<EventBatch>) -> Applied {
@@ -124,28 +110,17 @@ impl Replica {
     }
 
     /// Whether [`Replica::catch_up`] has to ask the engine for that.
-    pub fn lacks(&self, through: Through) -> bool {
-        match through {
-            Through::Published(revision) => revision > self.position() || self.is_behind(),
-            Through::AllButNewest => true,
-        }
+    pub fn lacks(&self, through: Revision) -> bool {
+        through > self.position() || through == self.position() && self.is_behind()
     }
 
-    /// Follows the log in the engine as far as `through` says. [`ReadFailure::Compacted`] when what is missing was given
-    /// up: then the state has to be loaded anew.
-    pub async fn catch_up(&self, through: Through) -> Result<Revision, ReadFailure> {
-        let through = match through {
-            _ if is_planted(PlantedBug::UnpublishedShown) => Revision::MAX,
-            Through::Published(revision) => {
-                let goal = &mut self.fed.lock().goal;
-                *goal = revision.max(*goal);
-                revision
-            }
-            Through::AllButNewest => match self.shared.revision_before_newest().await? {
-                Some(revision) => revision,
-                None => return Ok(self.position()),
-            },
-        };
+    /// Follows the logs in the engine through a revision that **a leader has published**. What lies above is durable too, but the
+    /// leader may not know yet, and answer a read without it: who has seen it here would see it vanish there.
+    ///
+    /// [`ReadFailure::Compacted`] when what is missing was given up: then the state has to be loaded anew. Cancel-safe.
+    pub async fn catch_up(&self, published: Revision) -> Result<Revision, ReadFailure> {
+        self.aim_at(published);
+        let through = if is_planted(PlantedBug::UnpublishedShown) { Revision::MAX } else { published };
         if through >= self.position() {
             self.fill().await?;
         }
@@ -168,11 +143,15 @@ impl Replica {
         }
     }
 
-    /// Follows the logs as far as is known to be published, without anybody's further word: at least through `confirmed`.
-    pub(crate) async fn catch_up_with_known(&self, confirmed: Revision) -> Result<Revision, ReadFailure> {
-        let goal = self.fed.lock().goal.max(confirmed);
-        self.catch_up(Through::Published(goal)).await?;
-        self.catch_up(Through::AllButNewest).await
+    /// As [`Replica::catch_up`], and as far as any earlier try was to go.
+    pub(crate) async fn catch_up_with_known(&self, published: Revision) -> Result<Revision, ReadFailure> {
+        self.catch_up(self.aim_at(published)).await
+    }
+
+    fn aim_at(&self, published: Revision) -> Revision {
+        let goal = &mut self.fed.lock().goal;
+        *goal = published.max(*goal);
+        *goal
     }
 
     /// [`ReadFailure::Compacted`] when the logs do not tell any more what is missing here.

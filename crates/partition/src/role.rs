@@ -37,7 +37,7 @@ pub(crate) struct Role {
     /// The epoch of `leader`, which the header of every answer tells.
     term: AtomicU64,
     authority: RwLock<Option<Arc<dyn Authority>>>,
-    confirmed: AtomicI64,
+    published: AtomicI64,
     /// Somebody has reason to believe that the leader has gone.
     look: Notify,
 }
@@ -50,7 +50,7 @@ impl Default for Role {
             leader: watch::Sender::new(None),
             term: AtomicU64::new(0),
             authority: RwLock::default(),
-            confirmed: AtomicI64::new(0),
+            published: AtomicI64::new(0),
             look: Notify::new(),
         }
     }
@@ -102,16 +102,21 @@ impl Role {
     pub(crate) async fn ask(&self) -> Result<Confirmed, NotConfirmed> {
         let authority = self.authority.read().clone();
         match authority {
-            Some(authority) => authority.confirm().await.inspect(|confirmed| {
-                self.confirmed.fetch_max(confirmed.revision.get(), Ordering::Relaxed);
-            }),
+            Some(authority) => {
+                authority.confirm().await.inspect(|confirmed| self.note_published(confirmed.revision))
+            }
             None => Err(NotConfirmed::NoLeader("this server does not lead yet".to_owned())),
         }
     }
 
-    /// The highest revision that a leader has confirmed to this process, and so has published.
-    pub(crate) fn confirmed(&self) -> Revision {
-        Revision::new(self.confirmed.load(Ordering::Relaxed))
+    /// A leader has confirmed this revision, or named it in a record of the system partition.
+    pub(crate) fn note_published(&self, revision: Revision) {
+        self.published.fetch_max(revision.get(), Ordering::Relaxed);
+    }
+
+    /// The highest revision that was [noted](Role::note_published).
+    pub(crate) fn published(&self) -> Revision {
+        Revision::new(self.published.load(Ordering::Relaxed))
     }
 
     pub(crate) fn look_now(&self) {

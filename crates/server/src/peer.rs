@@ -183,6 +183,7 @@ impl Peers {
             feeds: feeds.clone(),
             settings,
             drained: drained.clone(),
+            patience: fleet.leader_lease,
             interval: fleet.leader_lease / LOOKS_PER_LEASE,
             rank: rank.clone(),
             held_up: watch::Sender::new(false),

@@ -8,11 +8,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::Shutdown;
 use layout::log::Incarnation;
-use model::EventBatch;
+use model::{EventBatch, Revision};
 use parking_lot::Mutex;
 use partition::{
     Applied, Assignments, Authority, Confirmed, Follower, Leader, NotConfirmed, OpenFailure, ReadFailure,
-    Store, Through,
+    Store,
 };
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -25,6 +25,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Batches in a thousand at which the stream breaks.
 const BREAKS: u64 = 20;
+/// Times in a thousand that a leader which is there begins no stream.
+const UNREACHED: u64 = 400;
 /// Batches in a thousand that come twice.
 const DOUBLED: u64 = 20;
 
@@ -124,9 +126,10 @@ pub(crate) async fn follow(host: Host, store: Store) -> Result<(), OpenFailure> 
 /// Until the stream breaks, or what is missing is not to be had any more.
 async fn feed(host: &Host, store: &Store, leader: Option<Incarnation>) -> Result<(), OpenFailure> {
     let world: &World = host.world();
-    let Some(process) = leader.and_then(|leader| host.serving(leader)) else {
+    let Some(process) = leader.and_then(|leader| host.serving(leader)).filter(|_| !world.chance(UNREACHED))
+    else {
         world.linger(PAUSE_MAX).await;
-        return catch_up(host, store, Through::AllButNewest).await;
+        return catch_up(host, store, store.published_by_leader()).await;
     };
     let passed_on = if world.chance(PASSED_ON) { host.passes_on(store.incarnation) } else { None };
     let (process, mut source) = match passed_on {
@@ -139,7 +142,7 @@ async fn feed(host: &Host, store: &Store, leader: Option<Incarnation>) -> Result
     let following = host.call_on(process, async move |process| process.store.keys.follow(end));
     let Ok(published) = following.await else { return Ok(()) };
     let replica = store.replica();
-    catch_up(host, store, Through::Published(published)).await?;
+    catch_up(host, store, published).await?;
     if let Some(leader) = leader.and_then(|leader| host.serving(leader)).filter(|_| world.chance(500)) {
         // Who does not hear of it finds out when it has to.
         let _ = store.keys.look_for_partitions(leader.store.keys.partition_count()).await;
@@ -164,7 +167,7 @@ async fn feed(host: &Host, store: &Store, leader: Option<Incarnation>) -> Result
             replica.apply(batch.clone()).await;
         }
         if replica.apply(batch.clone()).await == Applied::Gap {
-            catch_up(host, store, Through::Published(batch.after)).await?;
+            catch_up(host, store, batch.after).await?;
             replica.apply(batch).await;
         }
     }
@@ -178,7 +181,7 @@ async fn ends(source: &mut Option<Hears>) {
     }
 }
 
-async fn catch_up(host: &Host, store: &Store, through: Through) -> Result<(), OpenFailure> {
+async fn catch_up(host: &Host, store: &Store, through: Revision) -> Result<(), OpenFailure> {
     loop {
         match store.replica().catch_up(through).await {
             Ok(_) => return Ok(()),

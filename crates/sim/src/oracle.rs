@@ -223,6 +223,8 @@ impl Known {
             self.check_slot(*partition, *slot, record)?;
             if *partition == PartitionId::SYSTEM {
                 self.check_silence(record, Clock::now(world))?;
+                // Anybody may show what it names.
+                self.resolve(record.revision.get());
             }
             world.tell(|| describe(*partition, *slot, record));
             match &record.body {

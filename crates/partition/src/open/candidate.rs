@@ -27,7 +27,7 @@ use crate::log_writer::{LogWriter, Pen};
 use crate::numbering::Numbering;
 use crate::ownership::{Owned, Ownership};
 use crate::reclaim::{Lineage, Reclaimer};
-use crate::replica::{Replica, Through};
+use crate::replica::Replica;
 use crate::rooms::{self, Rooms};
 use crate::sequencer::{Reach, SendAgain, Sequencer};
 use crate::shared_log::SharedLog;
@@ -242,7 +242,7 @@ impl Candidate {
         users.iter().for_each(|(partition, taken)| self.shared.log_ends.note(*partition, taken.slot));
         // No further: what a later leader has begun above may still be on its way in one partition and be there in another, and
         // this process would never look for it again.
-        let revision = opening.patiently(|| self.replica.catch_up(Through::Published(newest))).await?;
+        let revision = opening.patiently(|| self.replica.catch_up(newest)).await?;
         match revision == newest {
             true => Ok(Promoted { users, inherited }),
             false => Err(OpenFailure::Contended(partition)),

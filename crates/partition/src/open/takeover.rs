@@ -6,7 +6,6 @@ use std::time::Duration;
 use base::{PlantedBug, is_planted};
 use engine::{Batch, BatchClass, CommitError, ReadError, Write};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
-use model::Revision;
 use tokio::sync::{Mutex, oneshot};
 use tracing::{debug, info, warn};
 
@@ -86,7 +85,7 @@ impl Opening {
                     // this one leads, and not know yet what it wrote.
                     tokio::select! {
                         biased;
-                        caught_up = replica.catch_up_with_known(self.role.confirmed()) => caught_up?,
+                        caught_up = replica.catch_up_with_known(self.role.published()) => caught_up?,
                         () = self.silence_ends(lease, newest.0) => continue,
                     };
                     replica.check_nothing_is_missing().await?;
@@ -145,6 +144,7 @@ impl Opening {
             let look = async {
                 let (slot, record) = self.newest(PartitionId::SYSTEM, known).await?;
                 known = slot;
+                self.role.note_published(record.revision);
                 self.tell_of(&record).await
             };
             if let Err(error) = look.await {
@@ -173,6 +173,7 @@ impl Opening {
     ) -> Result<Option<(Slot, LogRecord)>, ReadFailure> {
         let (slot, record) = self.newest_of_leader(lease, seen).await?;
         self.leadership.note_reached();
+        self.role.note_published(record.revision);
         let free = record.body == Body::Released || record.epoch == Epoch(0);
         if !free {
             self.tell_of(&record).await?;
@@ -327,9 +328,7 @@ impl Opening {
         begun: Option<Duration>,
         writes: &[Write],
     ) -> Result<Result<Slot, String>, OpenFailure> {
-        match log
-            .append(Revision::FIRST, Body::System(Vec::new()), BatchClass::Urgent, || writes.to_vec())
-            .await
+        match log.append(log.end().1, Body::System(Vec::new()), BatchClass::Urgent, || writes.to_vec()).await
         {
             Ok(slot) => {
                 self.leadership.extend(begun).await;

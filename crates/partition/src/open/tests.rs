@@ -9,11 +9,11 @@ use engine::fault::{CommitFault, Delay, FaultEngine, ReadFault};
 use engine::{KeySpan, MemoryEngine, ReadError, Scan, ScanPage, Usage};
 use model::{Key, KeyMeta, KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue, Txn};
 use tokio::sync::Barrier;
+use tokio::sync::mpsc::unbounded_channel;
 
 use super::loading::{INDEX_PIECES_MAX, LEASE_PIECES};
 use super::takeover::Silence;
 use super::*;
-use crate::replica::Through;
 use crate::{Authority, Confirmed, NotConfirmed};
 
 const LEASE: LeaderLease = LeaderLease { length: Duration::from_secs(2) };
@@ -31,6 +31,12 @@ pub(crate) async fn leader_on(engine: Arc<dyn Engine>, leader_lease: Option<Lead
         supervisor: Supervisor::new(Shutdown::new()),
     };
     Store::open(world, Settings { leader_lease, ..Settings::new(KeySpace::default()) }).await.unwrap()
+}
+
+async fn put(keys: &UserKeys, key: &str) -> Revision {
+    let (value, lease) = (PutValue::Set(Bytes::new()), PutLease::Set(LeaseId::NONE));
+    let put = PutOp { key: Key::new(key.to_owned()).unwrap(), value, lease, return_previous: false };
+    keys.txn(Txn::only(Op::Put(put))).await.unwrap().revision
 }
 
 /// An engine with TiKV's troubles.
@@ -217,14 +223,11 @@ async fn an_owner_whose_batch_is_stuck_leaves_the_lead_to_others_until_that_has_
 async fn behind_a_dead_leader() -> (Arc<Troubled>, Arc<FaultEngine>, [Store; 2], Candidate) {
     let engine = Arc::new(Troubled::default());
     let dead = leader_on(engine.clone(), Some(LEASE)).await;
-    // Of several logs none tells what is published.
-    let key = Key::new("k").unwrap();
-    dead.keys.split(key.clone()).await.unwrap();
+    dead.keys.split(Key::new("k").unwrap()).await.unwrap();
     let wrapper = Arc::new(FaultEngine::new(engine.clone()));
     let world = World { engine: wrapper.clone(), ..engine.world(2) };
     let (store, candidate) = Store::join(world, leased(), Presence::default()).await.unwrap();
-    let (value, lease) = (PutValue::Set("".into()), PutLease::Set(LeaseId::NONE));
-    dead.keys.txn(Txn::only(Op::Put(PutOp { key, value, lease, return_previous: false }))).await.unwrap();
+    put(&dead.keys, "k").await;
     (engine, wrapper, [dead, store], candidate)
 }
 
@@ -245,7 +248,7 @@ async fn who_was_catching_up_goes_on_with_that_before_it_keeps_others_from_leadi
             store.role.ask().await.unwrap();
         } else {
             wrapper.script_reads([ReadFault::Unavailable]);
-            store.replica().catch_up(Through::Published(revision)).await.unwrap_err();
+            store.replica().catch_up(revision).await.unwrap_err();
         }
         let takeover = wrapper.hold_next_commit();
         tokio::select! {
@@ -253,6 +256,30 @@ async fn who_was_catching_up_goes_on_with_that_before_it_keeps_others_from_leadi
             () = takeover.reached() => assert_eq!(store.keys.published(), revision),
         }
     }
+}
+
+#[tokio::test]
+async fn a_record_of_the_leader_names_what_is_published_and_not_what_is_only_acknowledged() {
+    let engine = Arc::new(Troubled::default());
+    let wrapper = Arc::new(FaultEngine::new(engine.clone()));
+    let leader = leader_on(wrapper.clone(), Some(LEASE)).await;
+    leader.keys.split(Key::new("m").unwrap()).await.unwrap();
+    let (store, candidate) = Store::join(engine.world(2), leased(), Presence::default()).await.unwrap();
+    let mut looking = pin!(candidate.lead());
+    let mut named = async |lease| {
+        leader.system.grant(LeaseId(lease), LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+        assert_eq!(engine.within(LEASE.beat(), &mut looking).await, None);
+        store.published_by_leader()
+    };
+    let (published, stuck) = (put(&leader.keys, "z").await, wrapper.hold_next_commit());
+    let (_, overtaking) = tokio::join!(put(&leader.keys, "a"), async {
+        stuck.reached().await;
+        let overtaking = put(&leader.keys, "z").await;
+        assert_eq!(named(1).await, published);
+        stuck.release();
+        overtaking
+    });
+    assert_eq!(named(2).await, overtaking);
 }
 
 #[tokio::test]
@@ -304,20 +331,16 @@ async fn who_loads_while_the_leader_writes_misses_nothing() {
     let keys = leader.keys.clone();
     let writes_a_key: Delay = Arc::new(move |_| {
         let keys = keys.clone();
-        let put = PutOp {
-            key: Key::new(keys.revision().to_string()).unwrap(),
-            value: PutValue::Set(Bytes::new()),
-            lease: PutLease::Set(LeaseId::NONE),
-            return_previous: false,
-        };
-        Box::pin(async move { drop(keys.txn(Txn::only(Op::Put(put))).await.unwrap()) })
+        Box::pin(async move {
+            put(&keys, &keys.revision().to_string()).await;
+        })
     });
     let between_reads = FaultEngine::with_delay(engine.clone(), writes_a_key);
     between_reads.script_reads([ReadFault::Delay(Duration::from_secs(1)); 20]);
     let world = World { engine: Arc::new(between_reads), ..engine.world(2) };
     let (store, _candidate) = Store::join(world, leased(), Presence::default()).await.unwrap();
     while store.keys.published() < leader.keys.published() {
-        store.replica.catch_up(Through::Published(leader.keys.published())).await.unwrap();
+        store.replica.catch_up(leader.keys.published()).await.unwrap();
     }
     assert!(leader.keys.key_count() > 3);
     assert_eq!(store.keys.key_count(), leader.keys.key_count());
@@ -471,4 +494,23 @@ async fn the_pieces_of_the_leases_are_read_at_the_same_time_and_leave_none_out()
     let opening = Opening::new(engine.world(1), leased(), Presence::default());
     let tables = engine.within(LEASE.length, opening.load_tables(&snapshot)).await.unwrap().unwrap();
     assert_eq!((tables.leases, tables.alarms.len()), (system.leases().into_iter().collect(), 1));
+}
+
+#[tokio::test]
+async fn a_leader_whose_lease_has_run_out_gives_an_owner_no_revisions() {
+    let engine = Arc::new(Troubled::default());
+    let leader = leader_on(engine.clone(), Some(LEASE)).await;
+    let (assignments, member) = (leader.assignments(), Incarnation(7));
+    let ((says, from_member), (to_member, mut hears)) = (unbounded_channel(), unbounded_channel());
+    tokio::join!(assignments.serve(member, from_member, to_member), async move {
+        assert!(assignments.assign(0, Some(member)));
+        let Some(ToOwner::Assign(tenure, _)) = hears.recv().await else { panic!() };
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        for (request, has_lease) in [(1, true), (2, false)] {
+            says.send(FromOwner::Take(tenure, request, 1, Vec::new())).unwrap();
+            let Some(ToOwner::Granted(_, _, granted)) = hears.recv().await else { panic!() };
+            assert_eq!(granted.is_ok(), has_lease);
+            engine.clock.advance(LEASE.length);
+        }
+    });
 }

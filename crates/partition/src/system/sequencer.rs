@@ -91,11 +91,16 @@ impl SystemSequencer {
         }
     }
 
+    /// What each record names: who does not hear from this process may follow the logs so far (ADR 0039).
+    fn revision(&self) -> Revision {
+        *self.published.borrow()
+    }
+
     /// Lets another process take over without the silence, as the last thing done.
     async fn give_up(&mut self) {
         if self.leadership.release() {
             let released =
-                self.log.append(Revision::FIRST, Body::Released, BatchClass::Urgent, Vec::new).await;
+                self.log.append(self.revision(), Body::Released, BatchClass::Urgent, Vec::new).await;
             if let Err(error) = released {
                 warn!(error = ?error, "the store is not given up in so many words; others will wait for the lease");
             }
@@ -214,7 +219,7 @@ impl SystemSequencer {
         let space = &self.space;
         let writes = || writes_of(round, space);
         let since = self.log.now();
-        let appended = self.log.append(Revision::FIRST, body, class, writes).await;
+        let appended = self.log.append(self.revision(), body, class, writes).await;
         // Also of one that was refused: an owner that is refused as slowly is not to blame.
         self.leadership.note_record(self.log.now().saturating_sub(since));
         if let Err(AppendError::NoSpace(reason)) = &appended {

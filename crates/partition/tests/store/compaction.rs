@@ -201,7 +201,7 @@ async fn a_crash_within_a_slot_that_has_freed_much_raises_no_key_from_the_dead()
         for batch in 0..6 {
             hold.reached().await;
             let (other, _) = machine.follower(batch + 2).await;
-            other.store.replica().catch_up(partition::Through::Published(compacted.next())).await.unwrap();
+            other.store.replica().catch_up(compacted.next()).await.unwrap();
             let view = other.store.keys.serializable_view(ReadRevision::At(compacted)).await.unwrap();
             assert_eq!(view.count(&KeyRange::all()).await.unwrap(), 1, "before batch {batch}");
             let next = machine.engine.hold_next_commit();

@@ -14,7 +14,7 @@ use layout::system::Alarm;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{
     Assignments, Before, Detached, FromOwner, Grant, Presence, ReadFailure, Settings, SplitFailure, Store,
-    Tenure, Through, ToOwner, TxnFailure, World,
+    Tenure, ToOwner, TxnFailure, World,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
@@ -177,7 +177,7 @@ async fn an_owner_that_slept_over_a_split_shows_nothing_later_than_it_says() {
             next.store.keys.split(key("m")).await.unwrap();
             let later = next.put("z", "later").await;
             owner.store.keys.look_for_partitions(2).await.unwrap();
-            owner.store.replica().catch_up(Through::Published(later)).await.unwrap();
+            owner.store.replica().catch_up(later).await.unwrap();
             leader.says.send(ToOwner::Granted(tenure, request, grant_of(9, 2))).unwrap();
         };
         let success = vec![Op::Range(RangeOp::of(KeyRange::single(&key("z")))), delete_op("absent")];
@@ -191,17 +191,23 @@ async fn an_owner_that_slept_over_a_split_shows_nothing_later_than_it_says() {
 async fn a_batch_that_the_leader_has_found_by_itself_is_answered() {
     with_owner(async |owner, mut leader| {
         leader.assign(1).await;
+        let mut writing = Box::pin(owner.txn(put("a", "new")));
         let found = async {
             let (tenure, request) = leader.asked().await;
             let (first, newest) = (Revision::new(3), Revision::new(2));
             leader.says.send(ToOwner::Granted(tenure, request, grant_of(3, 2))).unwrap();
             let Some(FromOwner::Settle(_, _, settled)) = leader.hears.recv().await else { panic!() };
             // Nobody answers that: the partition was taken back meanwhile, and the batch found in the log.
-            let batch = EventBatch { after: newest, revision: first, events: settled.events };
-            owner.store.replica().apply(Arc::new(batch)).await;
+            settle().await;
+            EventBatch { after: newest, revision: first, events: settled.events }
         };
-        let (done, ()) = tokio::join!(owner.txn(put("a", "new")), found);
-        assert_eq!(done.unwrap().revision, Revision::new(3));
+        let batch = tokio::select! {
+            biased;
+            _ = &mut writing => panic!("the leader would confirm reads without it"),
+            batch = found => batch,
+        };
+        owner.store.replica().apply(Arc::new(batch)).await;
+        assert_eq!(writing.await.unwrap().revision, Revision::new(3));
     })
     .await;
 }
@@ -723,4 +729,38 @@ async fn a_partition_is_not_given_away_behind_a_batch_whose_outcome_is_unknown()
     let (_, unclear, ()) = join3(serving, machine.txn(put("a", "1")), meanwhile).await;
     assert!(matches!(unclear, Err(TxnFailure::Undetermined(_))), "{unclear:?}");
     assert!(!std::iter::from_fn(|| hears.try_recv().ok()).any(|said| matches!(said, ToOwner::Assign(..))));
+}
+
+#[tokio::test]
+async fn what_an_owner_has_written_and_not_told_is_found_in_its_log() {
+    let (clock, engine) = (Arc::<ManualClock>::default(), Arc::new(MemoryEngine::new()));
+    let leader = Store::open(world(engine.clone(), clock.clone(), 1), retentive()).await.unwrap();
+    let (owner, _candidate) =
+        Store::join(world(engine, clock, 2), retentive(), Presence::default()).await.unwrap();
+    let ((to_owner, from_leader), (to_leader, mut from_owner)) =
+        (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let (assignments, member) = (leader.assignments(), owner.incarnation);
+    let (passes_on, passed_on) = mpsc::unbounded_channel();
+    let breaks_before_it_tells = async move {
+        assert!(assignments.assign(0, Some(member)));
+        while let Some(said) = from_owner.recv().await.filter(|said| !matches!(said, FromOwner::Settle(..))) {
+            passes_on.send(said).unwrap();
+        }
+    };
+    let taken_back = async {
+        join(assignments.serve(member, passed_on, to_owner), breaks_before_it_tells).await;
+        while !assignments.is_here(0) {
+            settle().await;
+        }
+    };
+    let writes = async {
+        assignments.owners().wait_for(|owners| owners[0] == Some(member)).await.unwrap();
+        // It never hears what became of that.
+        drop(owner.keys.txn(put("a", "1")).await);
+    };
+    tokio::select! {
+        _ = join(owner.own(from_leader, to_leader), writes) => panic!("the write has ended"),
+        () = taken_back => {}
+    }
+    assert_eq!((leader.keys.key_count(), leader.keys.published().get()), (1, 2));
 }

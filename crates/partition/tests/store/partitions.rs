@@ -9,9 +9,7 @@ use layout::log::{Body, Epoch, LogRecord, PartitionId};
 use layout::map::PartitionMap;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use parking_lot::Mutex;
-use partition::{
-    Applied, BatchLimits, Follower, NotConfirmed, ReadFailure, Settings, Through, TxnFailure, UserKeys,
-};
+use partition::{Applied, BatchLimits, Follower, NotConfirmed, ReadFailure, Settings, TxnFailure, UserKeys};
 
 use crate::common::{Machine, delete_op, deleted, forgetful, key, put, put_op, retentive, settle, space};
 
@@ -285,7 +283,7 @@ async fn who_joins_while_a_write_is_on_its_way_misses_nothing() {
         });
         let replica = follower.store.replica();
         assert_eq!(replica.position().get(), 3);
-        assert_eq!(replica.catch_up(Through::Published(Revision::new(3))).await.unwrap().get(), 3);
+        assert_eq!(replica.catch_up(Revision::new(3)).await.unwrap().get(), 3);
         assert_eq!(follower.store.keys.key_count(), 2);
         owner.put("a", "2").await;
         candidate.lead().await.unwrap();
@@ -308,7 +306,7 @@ async fn of_a_slot_that_is_shown_in_part_nothing_is_left_out() {
         hold.release();
     });
     let shown = Revision::new(3);
-    assert_eq!(follower.store.replica().catch_up(Through::Published(shown)).await, Ok(shown));
+    assert_eq!(follower.store.replica().catch_up(shown).await, Ok(shown));
     assert_eq!(follower.store.keys.key_count(), 2);
     let page = follower.store.keys.events(Revision::FIRST, &KeyRange::all()).await.unwrap();
     let told: Vec<_> = page.events.iter().map(|event| event.change.revision.get()).collect();
@@ -368,7 +366,7 @@ async fn who_has_loaded_is_not_misled_by_takeovers_in_the_places_of_slots_that_w
     let takeover = LogRecord { body: Body::Takeover, epoch: Epoch::in_term(Epoch(9), 0).unwrap(), ..before };
     stray.insert(trimmed.clone(), space().encode_log(&trimmed, &takeover));
     machine.engine.commit(stray).await.unwrap();
-    let caught_up = follower.store.replica().catch_up(Through::Published(Revision::new(3))).await;
+    let caught_up = follower.store.replica().catch_up(Revision::new(3)).await;
     assert_eq!(caught_up, Err(ReadFailure::Compacted(Revision::new(4))));
 }
 
@@ -382,7 +380,7 @@ async fn nor_does_it_load_anew_for_slots_that_a_compaction_has_passed_and_kept()
     machine.store.keys.split(key("f")).await.unwrap();
     let newest = machine.put("a", "").await;
     machine.compact(2).await;
-    assert_eq!(follower.store.replica().catch_up(Through::Published(newest)).await, Ok(newest));
+    assert_eq!(follower.store.replica().catch_up(newest).await, Ok(newest));
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use model::{EventBatch, KeyRange, LeaseId, ReadRevision, Revision};
 use parking_lot::Mutex;
 use partition::{
     Applied, Authority, Before, Confirmed, Follower, FromOwner, Grant, INDEX_CHECK, NotConfirmed,
-    ReadFailure, Replica, Settings, SystemFailure, Tenure, Through, ToOwner, TxnFailure, UserKeys,
+    ReadFailure, Replica, Settings, SystemFailure, Tenure, ToOwner, TxnFailure, UserKeys,
 };
 use proptest::prelude::*;
 use tokio::sync::mpsc;
@@ -103,8 +103,7 @@ pub async fn arrive(replica: &Replica, wire: &Wire) {
         give(replica, batch).await;
     }
     // The newest may have been lost: it is in the newest slot.
-    replica.catch_up(Through::AllButNewest).await.unwrap();
-    replica.catch_up(Through::Published(Revision::MAX)).await.unwrap();
+    replica.catch_up(Revision::MAX).await.unwrap();
 }
 
 async fn run(settings: Settings, steps: Vec<Step>) {
@@ -293,7 +292,7 @@ async fn a_list_from_the_engine_by_who_has_not_heard_of_a_compaction_is_not_shor
     owner.put("a", "2").await;
     let newest = owner.put("a", "3").await;
     let (follower, _candidate) = owner.follower(2).await;
-    follower.store.replica().catch_up(Through::Published(newest)).await.unwrap();
+    follower.store.replica().catch_up(newest).await.unwrap();
     let view = follower.store.keys.serializable_view(ReadRevision::At(old)).await.unwrap();
     assert_eq!(view.count(&KeyRange::all()).await, Ok(2));
     owner.compact(newest.get()).await;
@@ -309,7 +308,7 @@ async fn who_has_missed_what_was_compacted_must_load_anew_and_does_not_lead() {
     owner.put("a", "2").await;
     let newest = owner.put("a", "3").await;
     owner.compact(newest.get()).await;
-    let missed = follower.store.replica().catch_up(Through::Published(Revision::MAX)).await;
+    let missed = follower.store.replica().catch_up(Revision::MAX).await;
     assert_eq!(missed, Err(ReadFailure::Compacted(newest)));
     assert_eq!(candidate.lead().await, Err(partition::OpenFailure::FellBehind(newest)));
     let (fresh, candidate) = owner.follower(3).await;
@@ -324,13 +323,8 @@ async fn what_the_owner_has_not_published_is_not_shown_from_the_log() {
     let replica = follower.store.replica();
     let published = owner.put("a", "1").await;
     let newest = owner.put("a", "2").await;
-    assert_eq!(
-        replica.catch_up(Through::AllButNewest).await,
-        Ok(published),
-        "whether it heard of the newest is open"
-    );
-    assert_eq!(replica.catch_up(Through::Published(published)).await, Ok(published));
-    assert_eq!(replica.catch_up(Through::Published(newest)).await, Ok(newest));
+    assert_eq!(replica.catch_up(published).await, Ok(published));
+    assert_eq!(replica.catch_up(newest).await, Ok(newest));
 }
 
 #[tokio::test]
@@ -408,7 +402,7 @@ async fn who_has_not_read_what_it_has_missed_does_not_keep_up() {
     let missed = owner.put("a", "1").await;
     ask(&follower, &owner);
     assert!(!follower.store.keeps_up(Duration::from_secs(60)).await);
-    follower.store.replica().catch_up(Through::Published(missed)).await.unwrap();
+    follower.store.replica().catch_up(missed).await.unwrap();
     assert!(follower.store.keeps_up(Duration::ZERO).await);
 }
 

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use layout::log::{Body, Epoch, PartitionId};
 use layout::map::{BadSplits, PartitionMap};
 use model::{KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
-use partition::{SplitFailure, Through, TxnFailure};
+use partition::{SplitFailure, TxnFailure};
 
 use crate::common::{Machine, delete_op, forgetful, key, put, put_op, retentive, settle, space};
 
@@ -216,7 +216,7 @@ async fn who_loaded_before_a_split_follows_it_and_takes_the_new_partition_over()
     owner.store.keys.split(key("m")).await.unwrap();
     owner.put("z", "1").await;
     let replica = follower.store.replica();
-    replica.catch_up(Through::Published(Revision::new(3))).await.unwrap();
+    replica.catch_up(Revision::new(3)).await.unwrap();
     assert_eq!(follower.store.keys.partition_count(), 1, "nobody has told it");
     assert_eq!(follower.store.keys.key_count(), 2, "and it misses nothing");
     assert_eq!(told(&follower, 1, &KeyRange::all()).await, [2, 3]);

@@ -6,7 +6,7 @@ use engine::Engine;
 use engine::fault::FaultRates;
 use layout::map::PartitionMap;
 use model::{KeyRange, ReadRevision, Revision};
-use partition::{ReadFailure, Settings, Through};
+use partition::{ReadFailure, Settings};
 
 use crate::common::{Machine, forgetful, key};
 use crate::settling::Noting;
@@ -132,7 +132,7 @@ async fn who_catches_up_with_a_busy_log_does_not_read_the_quiet_ones_with_each_s
             }
         }
         let (replica, newest) = (follower.store.replica(), leader.store.keys.published());
-        let (reached, reads) = counting_reads(&follower, replica.catch_up(Through::Published(newest))).await;
+        let (reached, reads) = counting_reads(&follower, replica.catch_up(newest)).await;
         assert_eq!((reached, follower.store.keys.key_count()), (Ok(newest), 51));
         reads
     };
@@ -156,7 +156,7 @@ async fn a_step_that_was_compacted_tells_nobody_where_to_go_on() {
     let step = follower.store.keys.events(Revision::new(2), &KeyRange::all()).await;
     assert_eq!(step.map(drop), Err(ReadFailure::Compacted(Revision::new(15))));
     *engine.earlier.lock() = Some(earlier);
-    follower.store.replica().catch_up(Through::Published(leader.store.keys.published())).await.unwrap();
+    follower.store.replica().catch_up(leader.store.keys.published()).await.unwrap();
     assert_eq!(follower.store.keys.key_count(), 21);
 }
 

@@ -27,6 +27,55 @@ fn an_owner_asks_the_leader_for_leases() {
 }
 
 #[test]
+fn who_owned_a_key_before_a_split_does_not_write_it() {
+    let test = "splits::what_waited_for_the_partition_is_carried_out_where_it_belongs_now";
+    assert!(is_found_by(PlantedBug::SplitUnsorted, test).unwrap());
+}
+
+#[test]
+fn nothing_is_shown_above_what_is_on_its_way() {
+    let test = "partitions::a_write_is_answered_before_an_earlier_one_elsewhere_and_a_read_waits_for_both";
+    assert!(is_found_by(PlantedBug::AheadOfOthers, test).unwrap());
+}
+
+#[test]
+fn a_log_that_is_taken_back_is_read() {
+    let test = "owners::what_an_owner_has_written_and_not_told_is_found_in_its_log";
+    assert!(is_found_by(PlantedBug::TakenBackUnread, test).unwrap());
+}
+
+#[test]
+fn reclaiming_follows_the_lineage() {
+    let test =
+        "splits::a_deletion_is_given_back_after_what_it_hides_in_the_log_that_the_partition_comes_from";
+    assert!(is_found_by(PlantedBug::ReclaimsBeforeParent, test).unwrap());
+}
+
+#[test]
+fn an_owner_answers_only_what_the_leader_knows() {
+    let test = "owners::a_batch_that_the_leader_has_found_by_itself_is_answered";
+    assert!(is_found_by(PlantedBug::OwnerAnswersFirst, test).unwrap());
+}
+
+#[test]
+fn a_lease_waits_for_what_was_allowed_on_it() {
+    let test = "owners::a_lease_ends_only_after_what_an_owner_was_allowed_to_put_on_it";
+    assert!(is_found_by(PlantedBug::LeaseEndsAtOnce, test).unwrap());
+}
+
+#[test]
+fn a_new_leader_looks_for_splits() {
+    let test = "splits::who_loaded_before_a_split_follows_it_and_takes_the_new_partition_over";
+    assert!(is_found_by(PlantedBug::SplitOverlooked, test).unwrap());
+}
+
+#[test]
+fn logs_are_followed_only_as_far_as_is_published() {
+    let test = "replica::what_the_owner_has_not_published_is_not_shown_from_the_log";
+    assert!(is_found_by(PlantedBug::UnpublishedShown, test).unwrap());
+}
+
+#[test]
 fn r4_a_takeover_looks_again() {
     let test = "ownership::a_takeover_that_lands_in_a_slot_that_was_trimmed_meanwhile_is_none";
     assert!(is_found_by(PlantedBug::NoSecondLook, test).unwrap());

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use base::{Clock, Shutdown};
 use fleet::{LinkSettings, Member};
-use partition::{Applied, Leader, ReadFailure, Replica, Store, Through};
+use model::Revision;
+use partition::{Applied, Leader, ReadFailure, Replica, Store};
 use prost::Message;
 use proto::peer::{Batch, FollowResponse};
 use proto::spliced::FollowResponse as Passed;
@@ -89,7 +90,9 @@ pub(crate) struct Following {
     pub(crate) settings: LinkSettings,
     /// Ends these links.
     pub(crate) drained: Shutdown,
-    /// How often the log is read while there is no stream.
+    /// For how long a stream is waited for before the logs are read instead: it brings in one message what takes a read of each.
+    pub(crate) patience: Duration,
+    /// How often they are read from then on.
     pub(crate) interval: Duration,
     /// How many other members are before this one in the leader's list, itself left out.
     pub(crate) rank: Arc<AtomicU32>,
@@ -127,6 +130,47 @@ impl Following {
     }
 
     async fn follow(&self) -> Lost {
+        // When the stream has begun, while there is one.
+        let begun = watch::Sender::new(None);
+        tokio::select! {
+            biased;
+            lost = self.follow_streams(&begun) => lost,
+            lost = self.follow_logs_between_streams(begun.subscribe()) => lost,
+        }
+    }
+
+    /// Beside the search for a stream, which must not wait for a log that a dead owner has left locked.
+    async fn follow_logs_between_streams(&self, mut begun: watch::Receiver<Option<Duration>>) -> Lost {
+        loop {
+            let has_stream = begun.borrow_and_update().is_some();
+            tokio::select! {
+                biased;
+                _ = begun.changed() => {}
+                lost = self.follow_logs(), if !has_stream => return lost,
+            }
+        }
+    }
+
+    async fn follow_logs(&self) -> Lost {
+        let mut pause = self.patience;
+        loop {
+            self.clock.sleep_until(self.clock.now() + pause).await;
+            pause = self.interval;
+            let published = self.store.published_by_leader();
+            self.heard.of(published);
+            match self.read_log(published).await {
+                Ok(_) => {}
+                // The next stream may still bring it, and what was loaded anew would be of no use until then.
+                Err(Lost::Compacted(error)) => {
+                    warn!(%error, "the logs cannot be followed: this server stands still until it hears from the leader");
+                    return std::future::pending().await;
+                }
+                Err(lost) => return lost,
+            }
+        }
+    }
+
+    async fn follow_streams(&self, begun: &watch::Sender<Option<Duration>>) -> Lost {
         let mut link = self.link.clone();
         let mut again_after = AGAIN_AFTER_MIN;
         // Names of members that pass on nothing, though the leader may think so: it names no other one after a few.
@@ -136,26 +180,21 @@ impl Following {
         let mut was_passed_on = false;
         loop {
             let Some(connection) = link.connection() else {
-                if let Err(lost) = self.read_log(Through::AllButNewest).await {
-                    return lost;
-                }
-                tokio::select! {
-                    biased;
-                    () = link.changed() => {}
-                    () = self.clock.sleep_until(self.clock.now() + self.interval) => {}
-                }
+                link.changed().await;
                 continue;
             };
-            let (mut begun, term, asked_at) = (None, connection.peer.term, self.clock.now());
+            let (term, asked_at) = (connection.peer.term, self.clock.now());
             // Not both: the leader sends to whoever names a few itself, for as long as that stream lasts.
             let late_alone = late.iter().filter(|_| in_vain.is_empty());
             let avoided: Vec<String> = in_vain.iter().chain(late_alone).cloned().collect();
-            let end = match self.follow_one(connection, &mut link, (&avoided, &mut begun), &mut lag).await {
+            let end = match self.follow_one(connection, &mut link, (&avoided, begun), &mut lag).await {
                 Ok(end) => end,
                 Err(lost) => return lost,
             };
+            let begun_at = *begun.borrow();
+            begun.send_if_modified(|begun| begun.take().is_some());
             // One that has lasted was a good one.
-            let has_lasted = begun.is_some_and(|begun| self.clock.now() - begun > AGAIN_AFTER_MAX);
+            let has_lasted = begun_at.is_some_and(|at| self.clock.now() - at > AGAIN_AFTER_MAX);
             if has_lasted || matches!(end, End::Changed) {
                 again_after = AGAIN_AFTER_MIN;
                 in_vain.clear();
@@ -187,7 +226,7 @@ impl Following {
                 }
             }
             // One that is about to lead has let it wait already.
-            let since = if begun.is_some() { self.clock.now() } else { asked_at };
+            let since = if begun_at.is_some() { self.clock.now() } else { asked_at };
             self.clock.sleep_until(since + again_after).await;
             again_after = (again_after * 2).min(AGAIN_AFTER_MAX);
         }
@@ -199,7 +238,7 @@ impl Following {
         &self,
         connection: Connection,
         link: &mut Link,
-        (in_vain, begun): (&[String], &mut Option<Duration>),
+        (in_vain, begun): (&[String], &watch::Sender<Option<Duration>>),
         lag: &mut Lag,
     ) -> Result<End, Lost> {
         let id = connection.id;
@@ -209,7 +248,7 @@ impl Following {
             Err(NotBegun::ByLeader(reason)) => return Ok(End::NotBegun(reason)),
             Err(NotBegun::ByMember(member, reason)) => return Ok(End::NotPassedOn(member, reason)),
         };
-        *begun = Some(self.clock.now());
+        begun.send_replace(Some(self.clock.now()));
         lag.begin();
         let passed_on_by = upstream.passed_on_by.clone();
         let broken = |reason: String| match passed_on_by.clone() {
@@ -300,7 +339,7 @@ impl Following {
             let through = match revision_from_wire(published) {
                 Ok(published) => {
                     self.heard.of(published);
-                    Through::Published(published)
+                    published
                 }
                 Err(reason) => return Ok(Err(reason)),
             };
@@ -330,7 +369,7 @@ impl Following {
     }
 
     /// Reads the log so far; the inner error says why the engine does not answer.
-    async fn read_log(&self, through: Through) -> Result<Result<(), String>, Lost> {
+    async fn read_log(&self, through: Revision) -> Result<Result<(), String>, Lost> {
         let replica = self.store.replica();
         if replica.lacks(through) {
             self.metrics.log_reads.inc();

@@ -203,6 +203,7 @@ impl Follows {
             feeds: Arc::default(),
             settings,
             drained,
+            patience: 8 * STEP,
             interval: STEP,
             rank: Arc::default(),
             held_up: watch::Sender::new(false),
