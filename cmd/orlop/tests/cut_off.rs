@@ -23,6 +23,8 @@ use proto::peer::ConfirmRequest;
 use proto::peer::peer_client::PeerClient;
 use proxy::start_behind_proxy_with;
 use rustix::process::Signal;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_whose_answer_is_lost_between_servers_happens_once() {
@@ -225,4 +227,39 @@ async fn a_leader_that_was_started_again_and_cannot_take_over_is_not_taken_for_o
     while other.metric("etcd_server_has_leader") != Some(1) {
         pause().await;
     }
+}
+
+/// Asks for the members with a method of 64,000 bytes that Huffman's code makes twice as long, and waits for the answer. By hand, as
+/// a library would send it in that code.
+async fn call_with_a_long_method(address: &str) {
+    const HEADERS: u8 = 1;
+    let frame = |kind: u8, flags: u8, payload: &[u8]| {
+        [&payload.len().to_be_bytes()[5..], &[kind, flags, 0, 0, 0, 1], payload].concat()
+    };
+    let others = b"\x86\x01\x01x\x04\x20/etcdserverpb.Cluster/MemberList\x0f\x10\x10application/grpc";
+    let headers = [&b"\x02\x7f\x81\xf3\x03"[..], &[b'`'; 64_000], others].concat();
+    let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+    for (piece, (kind, flags)) in headers.chunks(1 << 14).zip([(HEADERS, 0), (9, 0), (9, 0), (9, 4)]) {
+        sent.extend(frame(kind, flags, piece));
+    }
+    sent.extend(frame(0, 1, &[0; 5]));
+    let (mut connection, mut head) = (TcpStream::connect(address).await.unwrap(), [0; 9]);
+    connection.write_all(&sent).await.unwrap();
+    while head[3] != HEADERS {
+        connection.read_exact(&mut vec![0; head[2].into()]).await.unwrap();
+        connection.read_exact(&mut head).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_with_a_long_method_does_not_cut_its_server_off() {
+    let cluster = Cluster::start();
+    let [_leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let (renew, renewals) = tokio::sync::mpsc::channel(1);
+    let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
+    let mut client = LeaseClient::new(other.connect().await);
+    let mut renewed = client.lease_keep_alive(renewals).await.unwrap().into_inner();
+    call_with_a_long_method(&other.address).await;
+    renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
+    assert_eq!(renewed.message().await.unwrap().unwrap().id, 7, "on the same connection with the leader");
 }

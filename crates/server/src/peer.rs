@@ -109,6 +109,8 @@ pub(crate) struct Peers {
     pub(crate) backlog: forward::Backlog,
     /// One permit for each snapshot of the leader that may be passed on.
     snapshots_passed: Arc<Semaphore>,
+    /// And for each stream of any kind.
+    streams_passed: Arc<Semaphore>,
     /// Runs what takes them to others, until no call is under way any more.
     tasks: (Supervisor, Shutdown),
     pub(crate) departure: Arc<OnceLock<Departure>>,
@@ -225,6 +227,7 @@ impl Peers {
             metrics,
             room: forward::Room::new(),
             snapshots_passed: Arc::new(Semaphore::new(forward::SNAPSHOTS_PASSED_MAX)),
+            streams_passed: Arc::new(Semaphore::new(forward::STREAMS_PASSED_MAX)),
             backlog: forward::Backlog::default(),
             tasks: (supervisor.clone(), drained),
             departure: Arc::default(),

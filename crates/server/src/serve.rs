@@ -38,7 +38,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The most bytes of headers in a request.
 const HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
 /// Calls at a time on the connection of another server: those of all its clients that last.
-const PEER_STREAMS_MAX: u32 = 1 << 18;
+pub(crate) const PEER_STREAMS_MAX: u32 = 1 << 18;
 /// How many calls a client may have cancelled before they were looked at, until it counts as an attack: clients that
 /// lose interest in many watches at a time cancel as many calls.
 const RESET_STREAMS_PENDING_MAX: usize = 4096;
@@ -352,6 +352,8 @@ fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor)
     if serves == Serves::Peers {
         // Each frame counts that comes for a call which was turned away unread, for as long as the connection lasts.
         builder.http2().max_local_error_reset_streams(None);
+        // Whatever its clients cancel while this server is held up.
+        builder.http2().max_pending_accept_reset_streams(PEER_STREAMS_MAX as usize);
     }
     builder
 }

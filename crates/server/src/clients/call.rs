@@ -49,7 +49,7 @@ pub(crate) fn head_bytes<B>(request: &Request<B>) -> usize {
     let path = uri.path_and_query().map_or(0, |path| path.as_str().len());
     let headers = request.headers().iter();
     let headers = headers.map(|(name, value)| HEADER_BYTES + 2 * (name.as_str().len() + value.len()));
-    2 * (host + path) + headers.sum::<usize>()
+    2 * (request.method().as_str().len() + host + path) + headers.sum::<usize>()
 }
 
 impl Drop for Heard {

@@ -19,7 +19,7 @@ use base::{Clock, PlantedBug, before, is_planted};
 use bytes::Bytes;
 use fleet::Unsent;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, Request, Response, Uri, Version, header};
+use http::{HeaderMap, HeaderName, Method, Request, Response, Uri, Version, header};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, Full, Limited};
 use partition::UserKeys;
@@ -34,6 +34,7 @@ use crate::error::EtcdError;
 use crate::grpc::code_of;
 use crate::grpc::message::{gathered, whole_answer};
 use crate::inline::own_task;
+use crate::serve::PEER_STREAMS_MAX;
 use crate::trace;
 use keyed::Keyed;
 use passed::Passed;
@@ -80,6 +81,8 @@ const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// So many snapshots are passed on at a time. What a client has not taken of one fills its stream's window, a quarter of that of
 /// the connection to the leader, which all clients and the heartbeats share.
 pub(super) const SNAPSHOTS_PASSED_MAX: usize = 1;
+/// And so many streams of any kind: each heartbeat needs one of that connection too.
+pub(super) const STREAMS_PASSED_MAX: usize = PEER_STREAMS_MAX as usize / 2;
 
 /// Headers of one connection, which are not passed on to another.
 const OF_A_CONNECTION: [HeaderName; 4] =
@@ -247,8 +250,10 @@ impl Forwarding<'_> {
         (connection, late): (&Connection, Duration),
     ) -> Result<Option<Response<Body>>, Status> {
         let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
+        let reads_much = !brings_little && is_keyed(head.uri.path());
         let Some(room) =
-            before(self.clock, late, self.peers.room.take(&connection.shared.share, body.len())).await
+            before(self.clock, late, self.peers.room.take(&connection.shared.share, body.len(), reads_much))
+                .await
         else {
             self.tell_of_lateness(head, connection, "a call was not sent: too many wait for another server");
             return Err(EtcdError::Unhealthy.into());
@@ -336,6 +341,9 @@ impl Forwarding<'_> {
             Route::There(connection) => connection,
             Route::Nowhere => return Err(EtcdError::Stopped.into()),
         };
+        let place = self.peers.streams_passed.clone().try_acquire_owned().map_err(|_| {
+            Status::resource_exhausted("this server passes on as many streams as it can: ask another one")
+        })?;
         let (head, body) = request.into_parts();
         let (body, turns) = in_turn(body);
         let request = self.addressed(&head, body, &connection).map_err(Status::internal)?;
@@ -348,7 +356,10 @@ impl Forwarding<'_> {
                 // A snapshot is good whoever leads.
                 let renews_at = (head.uri.path() == KEEP_ALIVE).then_some(connection.id);
                 let standing = self.peers.standing.clone();
-                let replaced = Box::pin(async move { standing.another_than(renews_at).await });
+                let replaced = Box::pin(async move {
+                    let _as_long_as_the_answer = place;
+                    standing.another_than(renews_at).await
+                });
                 let passed = |body| Body::new(Passed::new(body, turns, replaced));
                 Ok(Forwarded::Answered(without_connection(response.map(passed))))
             }
@@ -385,7 +396,7 @@ impl Forwarding<'_> {
             .parse()
             .map_err(|_| "the path of a call is no part of a URI".to_owned())?;
         let mut request = Request::new(body);
-        *request.method_mut() = head.method.clone();
+        *request.method_mut() = Method::POST;
         *request.uri_mut() = uri;
         *request.version_mut() = Version::HTTP_2;
         let mut headers = passed_on(head);

@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::service::kv_server::Kv;
-use tokio::io::{AsyncWriteExt, DuplexStream, ReadBuf, duplex};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
 use tokio::runtime::Builder;
 use tonic::transport::{Channel, Endpoint};
 
@@ -25,6 +25,8 @@ use crate::server::Parts;
 
 /// More than a connection takes at once, so that nothing waits for room.
 const PIPE_BYTES: usize = 1 << 20;
+/// What HTTP/2 begins with, and settings that say nothing.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Counts how often the server writes.
 struct Counting {
@@ -183,8 +185,7 @@ async fn a_call_that_has_arrived_when_the_server_stops_is_not_cut_off() {
     let (clock, stopping) = (ManualClock::default(), Shutdown::new());
     let (mut client, pipe) = duplex(PIPE_BYTES);
     let mut serving = Box::pin(serve(server(clock.clone()).await, pipe, stopping.clone()));
-    // What HTTP/2 begins with, and settings that say nothing.
-    client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    client.write_all(PREFACE).await.unwrap();
     assert!(serving.as_mut().now_or_never().is_none());
     stopping.begin();
     assert!(serving.as_mut().now_or_never().is_none());
@@ -212,4 +213,31 @@ async fn a_list_that_is_refused_in_its_turn_is_counted() {
     clock.advance(Duration::from_secs(5));
     assert!(asked.await.is_err());
     assert_eq!(server.shared.backend.metrics.clients.refused_calls.get(), 1);
+}
+
+#[tokio::test]
+async fn the_connection_of_a_server_outlives_more_cancelled_calls_than_that_of_a_client() {
+    const HEADERS: u8 = 1;
+    const GOAWAY: u8 = 7;
+    let get = |id: u32| [&b"\0\0\x03\x01\x05"[..], &id.to_be_bytes(), b"\x82\x84\x86"].concat();
+    let cancel = |id: u32| [&b"\0\0\x04\x03\0"[..], &id.to_be_bytes(), b"\0\0\0\x08"].concat();
+    let last = 4 * u32::try_from(RESET_STREAMS_PENDING_MAX).unwrap() + 1;
+    let cancelled = Vec::from_iter((1..last).step_by(2).flat_map(|id| [get(id), cancel(id)].concat()));
+    for (serves, expected) in [(Serves::Everything, GOAWAY), (Serves::Peers, HEADERS)] {
+        let (server, (mut client, pipe)) = (server(ManualClock::default()).await, duplex(PIPE_BYTES));
+        client.write_all(&[PREFACE, &cancelled, &get(last)].concat()).await.unwrap();
+        let peer = SocketAddr::from(([127, 0, 0, 1], 1));
+        let seat = server.seat(serves, peer.ip()).unwrap();
+        let connection = Connection { shared: server.shared.clone(), serves, peer, seat };
+        let first_word = async move {
+            let mut head = [0; 9];
+            while ![HEADERS, GOAWAY].contains(&head[3]) {
+                client.read_exact(&mut head).await.unwrap();
+                client.read_exact(&mut vec![0; head[2].into()]).await.unwrap();
+            }
+            head[3]
+        };
+        let serving = connection.serve(pipe, None, Shutdown::new(), Shutdown::new());
+        assert_eq!(tokio::join!(serving, first_word).1, expected);
+    }
 }

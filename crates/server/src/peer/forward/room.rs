@@ -14,6 +14,8 @@ const FORWARDED_BYTES_MAX: usize = 128 << 20;
 /// Of these, those of large requests on one connection: half of what the other end lets come before it has read it. HTTP/2 gives that
 /// out to whoever came first, so that with more, heartbeats and questions for revisions would wait until all have gone.
 const LARGE_BYTES_MAX: usize = 8 << 20;
+/// Calls on one connection that read many values. They wait for their turns at the other end, which small writes do not need.
+const READING_MUCH_MAX: usize = 256;
 /// The bytes are counted in pieces of this size.
 const BYTES_PER_PERMIT: usize = 1 << 10;
 
@@ -27,10 +29,12 @@ pub(crate) struct Room {
 pub(crate) struct Share {
     room: Room,
     large: Permits,
+    reading_much: Permits,
 }
 
 /// The room that one call takes, until it is dropped.
 pub(in crate::peer) struct Taken {
+    _reading_much: Option<OwnedSemaphorePermit>,
     _large: Option<OwnedSemaphorePermit>,
     _of_share: [OwnedSemaphorePermit; 2],
     _of_room: [OwnedSemaphorePermit; 2],
@@ -52,10 +56,11 @@ impl Room {
     }
 
     /// Waits until there is room for a call with a body of so many bytes, on the connection with this share. Cancel-safe.
-    pub(in crate::peer) async fn take(&self, share: &Share, bytes: usize) -> Taken {
+    pub(in crate::peer) async fn take(&self, share: &Share, bytes: usize, reads_much: bool) -> Taken {
         let pieces = bytes / BYTES_PER_PERMIT + 1;
         // The narrowest first: who waits there holds nothing that others need.
         Taken {
+            _reading_much: if reads_much { Some(share.reading_much.take(1).await) } else { None },
             _large: if bytes > BODY_BYTES_MAX { Some(share.large.take(pieces).await) } else { None },
             _of_share: [share.room.calls.take(1).await, share.room.bytes.take(pieces).await],
             _of_room: [self.calls.take(1).await, self.bytes.take(pieces).await],
@@ -66,7 +71,8 @@ impl Room {
 impl Default for Share {
     fn default() -> Share {
         let room = Room::of(FORWARDED_MAX / 2, FORWARDED_BYTES_MAX / 2);
-        Share { room, large: Permits::new(LARGE_BYTES_MAX / BYTES_PER_PERMIT) }
+        let large = Permits::new(LARGE_BYTES_MAX / BYTES_PER_PERMIT);
+        Share { room, large, reading_much: Permits::new(READING_MUCH_MAX) }
     }
 }
 
@@ -132,7 +138,7 @@ mod tests {
 
     /// As many calls of this size as there is room for.
     fn fill(room: &Room, share: &Share, bytes: usize) -> Vec<Taken> {
-        std::iter::from_fn(|| room.take(share, bytes).now_or_never()).collect()
+        std::iter::from_fn(|| room.take(share, bytes, false).now_or_never()).collect()
     }
 
     #[test]
@@ -140,9 +146,9 @@ mod tests {
         for bytes in [100, BODY_BYTES_MAX, 1 << 20] {
             let (room, asleep, awake) = (Room::new(), Share::default(), Share::default());
             let unanswered = fill(&room, &asleep, bytes);
-            let mut waiting = pin!(room.take(&asleep, bytes));
+            let mut waiting = pin!(room.take(&asleep, bytes, false));
             assert!((&mut waiting).now_or_never().is_none());
-            assert!(room.take(&awake, bytes).now_or_never().is_some());
+            assert!(room.take(&awake, bytes, false).now_or_never().is_some());
             drop(unanswered);
             assert!(waiting.now_or_never().is_some());
             assert_eq!(room.taken(), (0, 0));
@@ -154,13 +160,22 @@ mod tests {
         let (room, share) = (Room::new(), Share::default());
         let large = fill(&room, &share, 1536 << 10);
         assert_eq!(large.len(), 5);
-        let mut waiting = pin!(room.take(&share, 1536 << 10));
+        let mut waiting = pin!(room.take(&share, 1536 << 10, false));
         assert!((&mut waiting).now_or_never().is_none());
-        assert!(room.take(&share, 100).now_or_never().is_some());
+        assert!(room.take(&share, 100, false).now_or_never().is_some());
     }
 
     #[test]
     fn a_call_that_is_larger_than_the_room_goes_alone() {
         assert_eq!(fill(&Room::new(), &Share::default(), 2 * FORWARDED_BYTES_MAX).len(), 1);
+    }
+
+    #[test]
+    fn small_calls_pass_any_number_that_read_much() {
+        let (room, share) = (Room::new(), Share::default());
+        let lists = (0..FORWARDED_MAX).map(|_| room.take(&share, BODY_BYTES_MAX, true));
+        let mut lists = Vec::from_iter(lists.map(Box::pin));
+        let _sent = Vec::from_iter(lists.iter_mut().filter_map(FutureExt::now_or_never));
+        assert!(room.take(&share, 100, false).now_or_never().is_some());
     }
 }

@@ -276,7 +276,7 @@ mod tests {
     type Sending = Pin<Box<dyn Future<Output = Result<Response<Body>, Unsent>>>>;
 
     fn place_in(room: &Room) -> Taken {
-        room.take(&Share::default(), 0).now_or_never().unwrap()
+        room.take(&Share::default(), 0, false).now_or_never().unwrap()
     }
 
     /// So many calls that are ready to go, in order.
