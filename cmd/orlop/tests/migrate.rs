@@ -251,3 +251,26 @@ async fn a_key_that_is_too_long_for_tikv_is_named_by_a_migration_and_by_an_impor
     succeeded(&output(&["export", "--data-dir", &dir, "--to-snapshot", &file], &[]));
     is_refused(&["import", "--from-snapshot", &file]);
 }
+
+#[cfg(feature = "cluster-tests")]
+#[tokio::test(flavor = "multi_thread")]
+async fn who_follows_into_tikv_commits_once_a_second_and_has_it_forget_old_versions() {
+    use base::{Clock, SystemClock};
+
+    let Some(cluster) = cluster::Cluster::of_its_own(&[]) else { return };
+    let temp = tempfile::tempdir().unwrap();
+    let (_server, address, channel) = start(temp.path()).await;
+    let (before, begun) = (cluster.admin("/safepoint"), SystemClock.now());
+    let store = ["--engine=tikv", &cluster.endpoints(), &cluster.prefix(), "--tikv-gc-lifetime=1m"];
+    let _moving =
+        Program::start(&[&["migrate", "--from", &address, "--tikv-gc=advance"][..], &store].concat());
+    // The first time is half of the lifetime away.
+    while cluster.admin("/safepoint") == before {
+        clients::put(&channel, "k", "v").await.unwrap();
+        clients::pause().await;
+    }
+    let calls: serde_json::Value = serde_json::from_str(&cluster.admin("/counts")).unwrap();
+    let (commits, seconds) = (calls["KvPrewrite"].as_u64().unwrap(), (SystemClock.now() - begun).as_secs());
+    // Twice that: it has begun without waiting.
+    assert!(commits < 2 * seconds, "{commits} in {seconds} s");
+}

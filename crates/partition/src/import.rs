@@ -134,6 +134,11 @@ impl Import {
         Import { steps: Some(steps), ..Import::of(engine, space, cluster_id) }
     }
 
+    /// Those that it was [made of](Import::of_copied), and has gone on with.
+    pub(crate) fn into_steps(self) -> Option<Steps> {
+        self.steps
+    }
+
     /// The store will have these partitions instead of one. None of them may have been split off another one: they are as
     /// [`PartitionMap::split_at`] makes them.
     pub fn with_partitions(self, partitions: PartitionMap) -> Import {

@@ -69,6 +69,15 @@ pub enum MigrationFailure {
 }
 
 impl MigrationFailure {
+    /// Whether the engine was away or busy, or its answer was lost.
+    pub fn may_pass(&self) -> bool {
+        matches!(
+            self,
+            MigrationFailure::Read(ReadFailure::Unavailable(_))
+                | MigrationFailure::Write(CommitError::Unavailable(_) | CommitError::Undetermined(_))
+        )
+    }
+
     pub(crate) fn of_commit(error: CommitError) -> MigrationFailure {
         match error {
             CommitError::Conflict { .. } => MigrationFailure::Rival,
@@ -145,6 +154,8 @@ pub struct Migration {
     steps: Steps,
     /// A step failed: another process may have made it meanwhile.
     is_over: bool,
+    /// The batch of that step.
+    failed: Option<Batch>,
 }
 
 impl Migration {
@@ -169,7 +180,7 @@ impl Migration {
         if begun != source {
             return Err(MigrationFailure::OtherSource { begun, found: source });
         }
-        let mut migration = Migration { engine, space, cluster_id, steps, is_over: false };
+        let mut migration = Migration { engine, space, cluster_id, steps, is_over: false, failed: None };
         let mut batch = Batch::new();
         migration.steps.claim(&migration.space, &mut batch);
         migration.commit(batch).await?;
@@ -177,7 +188,8 @@ impl Migration {
         // So the claim is not the last step, and others can tell it from their own.
         migration.step(Batch::new(), migration.state().clone()).await?;
         if migration.state().is_ending {
-            migration.take_back_ending().await?;
+            migration.delete_all_replaced().await?;
+            migration.take_back_rest().await?;
         }
         Ok(migration)
     }
@@ -194,7 +206,7 @@ impl Migration {
         let mut batch = Batch::new();
         batch.insert(space.identity_key(), space.encode_identity(identity));
         let steps = Steps::first(state, &space, &mut batch);
-        let migration = Migration { engine, space, cluster_id, steps, is_over: false };
+        let migration = Migration { engine, space, cluster_id, steps, is_over: false, failed: None };
         migration.commit(batch).await?;
         Ok(migration)
     }
@@ -202,12 +214,14 @@ impl Migration {
     /// Between the look and the claim another process may have gone on, and even have ended.
     async fn is_alone(&self) -> Result<(), MigrationFailure> {
         let there = steps_in(self.engine.snapshot().await?.as_ref(), &self.space).await?;
-        if there.is_some_and(|there| self.steps.are_last(&there)) {
+        if there.as_ref().is_some_and(|there| self.steps.are_last(there)) {
             return Ok(());
         }
-        let mut batch = Batch::new();
-        batch.delete(self.steps.last_key(&self.space));
-        self.commit(batch).await?;
+        if there.is_some_and(|there| self.steps.is_stray(&there)) {
+            let mut batch = Batch::new();
+            batch.delete(self.steps.last_key(&self.space));
+            self.commit(batch).await?;
+        }
         Err(MigrationFailure::Rival)
     }
 
@@ -338,15 +352,9 @@ impl Migration {
         let is_copied = |key: &Key| self.rest().is_none_or(|rest| key.bytes() < rest);
         let mut last: Vec<Arrival> = some.into_iter().rev().collect();
         last.retain(|change| is_copied(change.key()) && seen.insert(change.key().clone()));
-        let index_keys: Vec<Bytes> =
-            last.iter().map(|change| self.space.index_key(change.key().as_slice())).collect();
-        let records = self.engine.snapshot().await?.get_many(&index_keys).await?;
+        let olds = self.newest_of(last.iter().map(Arrival::key)).await?;
         let mut unit = Unit::default();
-        for ((change, index_key), record) in last.into_iter().zip(&index_keys).zip(records) {
-            let old = match record {
-                Some(record) => Some(self.space.decode_index(index_key, &record)?.1),
-                None => None,
-            };
+        for (change, old) in last.into_iter().zip(olds) {
             // A page was read when this had happened. Not so at the same revision: one of etcd can change a key twice.
             if old.is_some_and(|old| old.mod_revision > change.revision()) {
                 continue;
@@ -361,6 +369,19 @@ impl Migration {
             }
         }
         self.step(unit.take(), Moving { watched, ..self.state().clone() }).await
+    }
+
+    /// What the copy has of each of these keys, in one read.
+    pub async fn newest_of(
+        &self,
+        keys: impl Iterator<Item = &Key>,
+    ) -> Result<Vec<Option<KeyMeta>>, MigrationFailure> {
+        let index_keys = Vec::from_iter(keys.map(|key| self.space.index_key(key.as_slice())));
+        let records = self.engine.snapshot().await?.get_many(&index_keys).await?;
+        let decode = |(key, record): (&Bytes, Option<Bytes>)| {
+            record.map(|record| Ok(self.space.decode_index(key, &record)?.1)).transpose()
+        };
+        index_keys.iter().zip(records).map(decode).collect()
     }
 
     /// The first key from `start` to the end of the page that is not, in every byte of its records, what the page says;
@@ -424,8 +445,27 @@ impl Migration {
         }
         self.steps.set(state);
         self.steps.advance(&self.space, &mut batch);
-        self.commit(batch).await?;
+        self.commit(batch.clone()).await.inspect_err(|_| self.failed = Some(batch))?;
         self.is_over = false;
+        Ok(())
+    }
+
+    /// After a failure that [may pass](MigrationFailure::may_pass): makes the step that has failed, if one has and unless it was made
+    /// after all. Then it goes on from its [state](Migration::state). As in an import, the first offer cannot come behind this one.
+    pub async fn recover(&mut self) -> Result<(), MigrationFailure> {
+        let Some(batch) = self.failed.clone() else { return Ok(()) };
+        match self.commit(batch).await {
+            Err(MigrationFailure::Rival) => {
+                let replaced = self.steps.replaced_key(&self.space).ok_or(MigrationFailure::Over)?;
+                if self.engine.snapshot().await?.get(&replaced).await?.is_some()
+                    || self.is_superseded().await?
+                {
+                    return Err(MigrationFailure::Rival);
+                }
+            }
+            committed => committed?,
+        }
+        (self.is_over, self.failed) = (false, None);
         Ok(())
     }
 

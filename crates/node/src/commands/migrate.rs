@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use engine::{Direction, KeySpan};
 use engine_embedded::{OpenError, is_unmade};
 use layout::meta::Moving;
@@ -85,9 +85,21 @@ pub struct MigrateArguments {
     /// Look at both, and write nothing
     #[arg(long, conflicts_with = "switch")]
     dry_run: bool,
+    /// With --engine tikv: who has TiKV forget what is replaced while this follows [default: hold]
+    #[arg(long, value_name = "WHO")]
+    tikv_gc: Option<Gc>,
     /// The form of what is printed
     #[arg(short, long, value_name = "FORMAT", default_value = "text")]
     output: OutputFormat,
+}
+
+/// As the servers' setting. But a command does not act on the whole cluster unasked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Gc {
+    /// This command, for the whole cluster: right where nothing else does
+    Advance,
+    /// Another, as a TiDB or the servers of another store
+    Hold,
 }
 
 /// Where the source is, and how it is known.
@@ -241,7 +253,15 @@ impl MigrateArguments {
     }
 
     async fn follow(&self, mover: &mut Mover<'_>) -> Result<(), MigrateFailure> {
-        mover.run(Until::Stopped).await?;
+        if self.tikv_gc.is_none() && !self.store.is_directory() {
+            mover.bar.aside(|| {
+                console::say("TiKV keeps every value that is replaced from now on, unless something else collects there: see --tikv-gc");
+            });
+        }
+        tokio::select! {
+            ended = mover.run(Until::Stopped) => ended?,
+            never = self.store.keep_forgetting(), if self.tikv_gc == Some(Gc::Advance) => match never {},
+        };
         let (watched, newest) = (mover.watched(), mover.newest());
         mover.bar.aside(|| {
             self.say(&Said {

@@ -1,5 +1,6 @@
 //! Where the store is that a command is about, and how it is looked at.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,6 +10,8 @@ use base::SystemRandom;
 use clap::{Args, ValueEnum};
 use engine::{CommitError, Engine, FilePlace, ReadError, Snapshot, Usage, Verified};
 use engine_embedded::{EmbeddedEngine, OpenError, ReadOnlyEngine};
+#[cfg(feature = "tikv")]
+use engine_tikv::Collecting;
 use layout::KeySpace;
 use layout::map::PartitionMap;
 use model::Key;
@@ -301,7 +304,7 @@ impl StoreArguments {
             }
             #[cfg(feature = "tikv")]
             StoreEngine::Tikv => {
-                let engine = self.connect(&space).await?;
+                let engine = self.connect(&space, Collecting::Elsewhere).await?;
                 let snapshot = engine.snapshot().await?;
                 let engine = Opened::Tikv { _engine: Box::new(engine) };
                 Ok(StoreView { snapshot, space, bytes: None, is_alone: false, engine })
@@ -371,7 +374,7 @@ impl StoreArguments {
                 Arc::new(EmbeddedEngine::open(embedded_config(dir, &space))?)
             }
             #[cfg(feature = "tikv")]
-            StoreEngine::Tikv => Arc::new(self.connect(&space).await?),
+            StoreEngine::Tikv => Arc::new(self.connect(&space, Collecting::Elsewhere).await?),
             #[cfg(not(feature = "tikv"))]
             StoreEngine::Tikv => return Err(StoreFailure::NotBuilt),
         };
@@ -380,8 +383,30 @@ impl StoreArguments {
         Ok(Founding { engine, space, revision_limit: self.revision_limit(), partitions, marked })
     }
 
+    /// Has TiKV forget old versions, as a leader does, until this is dropped. A directory needs nobody for that.
+    pub(super) async fn keep_forgetting(&self) -> Infallible {
+        #[cfg(feature = "tikv")]
+        if let (StoreEngine::Tikv, Ok(space)) = (self.engine(), self.space()) {
+            let lifetime = self.tikv_gc_lifetime.unwrap_or(GC_LIFETIME);
+            let collect = async || -> Result<(), StoreFailure> {
+                Ok(self.connect(&space, Collecting::Here).await?.reclaim().await?)
+            };
+            loop {
+                tokio::time::sleep(engine_tikv::TikvEngine::reclaim_interval(lifetime)).await;
+                if let Err(failure) = collect().await {
+                    crate::console::say(format_args!("old versions were not given up this time: {failure}"));
+                }
+            }
+        }
+        std::future::pending().await
+    }
+
     #[cfg(feature = "tikv")]
-    async fn connect(&self, space: &KeySpace) -> Result<engine_tikv::TikvEngine, engine_tikv::ConnectError> {
+    async fn connect(
+        &self,
+        space: &KeySpace,
+        collecting: Collecting,
+    ) -> Result<engine_tikv::TikvEngine, engine_tikv::ConnectError> {
         let tls = match (&self.tikv_ca_file, &self.tikv_cert_file, &self.tikv_key_file) {
             (Some(ca), Some(cert), Some(key)) => {
                 Some(engine_tikv::Tls { ca_file: ca.clone(), cert_file: cert.clone(), key_file: key.clone() })
@@ -393,7 +418,7 @@ impl StoreArguments {
         let config = engine_tikv::Config {
             tls,
             gc_lifetime: self.tikv_gc_lifetime.unwrap_or(GC_LIFETIME),
-            collecting: engine_tikv::Collecting::Elsewhere,
+            collecting,
             // Neither the servers' own nor that of another command: each would say anew what the others need.
             service: engine_tikv::service_of(
                 &format!("orlop-command-{:016x}", base::Random::next_u64(&SystemRandom)),

@@ -2,10 +2,10 @@ use engine::{Batch, KeySpan};
 use layout::log::{PartitionId, Slot};
 use layout::map::{PARTITIONS_MAX, PartitionMap};
 use layout::meta::Moving;
-use model::{Change, KeyRange, LeaseId, Revision};
+use model::{Change, ChangeKind, Key, KeyRange, LeaseId, Revision};
 
 use super::{Copied, Migration, MigrationFailure, page_of};
-use crate::import::{Import, ImportFailure};
+use crate::import::{IMPORT_RECORDS_MAX, Import, ImportFailure};
 
 /// What a store has beside its keys.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +25,8 @@ pub struct Ending {
 /// A store of which everything is there but that it is one.
 pub struct Ready {
     import: Import,
+    /// The objects that were written for it.
+    objects: Vec<(Key, Revision)>,
 }
 
 impl Ready {
@@ -36,7 +38,7 @@ impl Ready {
 
 impl Migration {
     /// Writes everything that makes a store of what was copied, as the last thing that this does. When it is not to be one
-    /// after all, [`Migration::open`] takes that back and goes on.
+    /// after all, [`Migration::take_back`] goes on, and so does [`Migration::open`], which has to read all of the copy.
     pub async fn end(&mut self, ending: Ending) -> Result<Ready, MigrationFailure> {
         if std::mem::replace(&mut self.is_over, true) {
             return Err(MigrationFailure::Over);
@@ -45,6 +47,10 @@ impl Migration {
         self.steps.set(Moving { is_ending: true, ..self.state().clone() });
         let place = (self.engine.clone(), self.space.clone(), self.cluster_id);
         let mut import = Import::of_copied(place, self.steps.clone()).with_partitions(partitions);
+        let deletions = changes.iter().filter(|change| change.kind == ChangeKind::Delete);
+        let tombstones = deletions.map(|change| (change.key.clone(), change.revision));
+        let objects =
+            replaced.iter().map(|old| (old.key.clone(), old.meta.mod_revision)).chain(tombstones).collect();
         let written = async {
             for (lease, ttl_secs) in leases {
                 import.lease(lease, ttl_secs).await?;
@@ -58,18 +64,27 @@ impl Migration {
             import.prepare(revision).await
         };
         written.await.map_err(of_import)?;
-        Ok(Ready { import })
+        Ok(Ready { import, objects })
     }
 
     /// Deletes what was written to make a store of what is copied.
-    pub(super) async fn take_back_ending(&mut self) -> Result<(), MigrationFailure> {
+    pub async fn take_back(&mut self, Ready { import, objects }: Ready) -> Result<(), MigrationFailure> {
+        self.steps = import.into_steps().ok_or(MigrationFailure::Over)?;
+        self.is_over = false;
+        for some in objects.chunks(IMPORT_RECORDS_MAX) {
+            self.delete_replaced(some).await?;
+        }
+        self.take_back_rest().await
+    }
+
+    /// All of that which is no object.
+    pub(super) async fn take_back_rest(&mut self) -> Result<(), MigrationFailure> {
         // Whoever wrote them may have been told other partitions.
         let [first, last] = [PartitionId::SYSTEM, PartitionId::at(PARTITIONS_MAX - 1)]
             .map(|partition| self.space.log_span(partition, Slot(0)));
         self.delete_span(KeySpan { start: first.start, end: Some(last.end) }).await?;
         let span = self.space.system_span();
         self.delete_span(KeySpan { start: span.start, end: Some(span.end) }).await?;
-        self.delete_replaced().await?;
         let mut batch = Batch::new();
         batch.delete(self.space.compacted_key());
         batch.delete(self.space.partitions_key());
@@ -88,36 +103,28 @@ impl Migration {
         Ok(())
     }
 
-    /// Deletes the objects that the index does not name.
-    async fn delete_replaced(&mut self) -> Result<(), MigrationFailure> {
+    pub(super) async fn delete_all_replaced(&mut self) -> Result<(), MigrationFailure> {
         let span = self.space.object_span(&KeyRange::all());
         let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
         while let Some(span) = rest {
-            let snapshot = self.engine.snapshot().await?;
-            let page = snapshot.scan(&page_of(span, false)).await?;
-            let named = page.records.iter().map(|(key, _)| self.space.decode_object_key(key));
-            let named = named.collect::<Result<Vec<_>, _>>()?;
-            let index_keys: Vec<_> =
-                named.iter().map(|(key, _)| self.space.index_key(key.as_slice())).collect();
-            let records = snapshot.get_many(&index_keys).await?;
-            let mut batch = Batch::new();
-            for (((object, _), (_, revision)), (index_key, record)) in
-                page.records.iter().zip(&named).zip(index_keys.iter().zip(&records))
-            {
-                let newest = match record {
-                    Some(record) => Some(self.space.decode_index(index_key, record)?.1.mod_revision),
-                    None => None,
-                };
-                if newest != Some(*revision) {
-                    batch.delete(object.clone());
-                }
-            }
-            if !batch.writes.is_empty() {
-                self.step(batch, self.state().clone()).await?;
-            }
+            let page = self.engine.snapshot().await?.scan(&page_of(span, false)).await?;
+            let objects = page.records.iter().map(|(key, _)| self.space.decode_object_key(key));
+            self.delete_replaced(&objects.collect::<Result<Vec<_>, _>>()?).await?;
             rest = page.next;
         }
         Ok(())
+    }
+
+    /// Deletes those of the objects that the index does not name.
+    async fn delete_replaced(&mut self, objects: &[(Key, Revision)]) -> Result<(), MigrationFailure> {
+        let newest = self.newest_of(objects.iter().map(|(key, _)| key)).await?;
+        let mut batch = Batch::new();
+        for ((key, revision), newest) in objects.iter().zip(newest) {
+            if newest.is_none_or(|newest| newest.mod_revision != *revision) {
+                batch.delete(self.space.object_key(key.as_slice(), *revision));
+            }
+        }
+        if batch.writes.is_empty() { Ok(()) } else { self.step(batch, self.state().clone()).await }
     }
 }
 

@@ -8,7 +8,7 @@ use layout::meta::Moving;
 /// The steps of a migration. Each batch inserts the record of the next one and deletes that of the one before, so one of two
 /// processes at the same place fails for certain.
 ///
-/// The first step of a process stays, in the finished store too, and so does the last one of all. A batch of the process
+/// The first step of a process stays, in the finished store too, and so does its last one. A batch of the process
 /// before it, that arrives late or is made by one that has slept, would be that very step, and is refused for good.
 #[derive(Clone)]
 pub(crate) struct Steps {
@@ -44,19 +44,31 @@ impl Steps {
 
     /// The first step of this process, with what `batch` writes.
     pub(super) fn claim(&mut self, space: &KeySpace, batch: &mut Batch) {
+        // It may be the claim of one that got no further, and fences the one before that.
+        self.stay.push(self.number);
         self.advance(space, batch);
         self.stay.push(self.number);
     }
 
     /// One more step, with what `batch` writes.
     pub(crate) fn advance(&mut self, space: &KeySpace, batch: &mut Batch) {
-        let before = self.number;
         self.number += 1;
         let key = space.moving_key(self.number);
         batch.insert(key.clone(), space.encode_moving(&key, &self.state));
-        if before > 0 && !self.stay.contains(&before) {
-            batch.delete(space.moving_key(before));
+        if let Some(before) = self.replaced_key(space) {
+            batch.delete(before);
         }
+    }
+
+    /// Where the step is that goes with the last one, and in no other way; `None` where that stays.
+    pub(super) fn replaced_key(&self, space: &KeySpace) -> Option<Bytes> {
+        let before = self.number - 1;
+        (!self.stay.contains(&before)).then(|| space.moving_key(before))
+    }
+
+    /// Whether the last one, a claim, has landed among steps that had come and gone: then it fences nobody.
+    pub(super) fn is_stray(&self, there: &Steps) -> bool {
+        !there.stay.contains(&(self.number - 1))
     }
 
     /// Whether these are the steps that are there.
@@ -64,9 +76,10 @@ impl Steps {
         self.number == there.number
     }
 
-    /// Whether among the steps that are there another process has a later first one, and more behind that.
+    /// Whether among the steps that are there another process has a later first one.
     pub(super) fn has_later_claim(&self, there: &Steps) -> bool {
-        there.stay.iter().max() > self.stay.last()
+        // One below the last step of this process is a stray.
+        there.stay.iter().any(|number| *number >= self.number && !self.stay.contains(number))
     }
 
     /// Where the last one is.

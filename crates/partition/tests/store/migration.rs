@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base::SeededRandom;
 use bytes::Bytes;
-use engine::fault::FaultEngine;
+use engine::fault::{CommitFault, FaultEngine};
 use engine::{Direction, Engine, KeySpan, MemoryEngine};
 use layout::log::{PartitionId, Slot};
 use layout::map::PartitionMap;
@@ -197,6 +197,8 @@ enum Action {
     CopyAnew,
     /// Everything was written, with these splits, but what makes it a store.
     BreakOffAtTheEnd(Vec<&'static str>),
+    /// The same, and the process takes it back itself.
+    TakeBack(Vec<&'static str>),
 }
 
 fn any_splits() -> impl Strategy<Value = Vec<&'static str>> {
@@ -212,6 +214,7 @@ fn any_action() -> impl Strategy<Value = Action> {
         2 => Just(Action::Restart),
         1 => Just(Action::CopyAnew),
         1 => any_splits().prop_map(Action::BreakOffAtTheEnd),
+        1 => any_splits().prop_map(Action::TakeBack),
     ]
 }
 
@@ -247,6 +250,11 @@ proptest! {
                         assert_eq!(*migration.state(), state);
                     }
                     Action::CopyAnew => migration.start(source.revision()).await.unwrap(),
+                    Action::TakeBack(splits) => {
+                        copy_all(&mut migration, &source).await;
+                        let ready = migration.end(source.ending_split(&splits)).await.unwrap();
+                        migration.take_back(ready).await.unwrap();
+                    }
                     Action::BreakOffAtTheEnd(splits) => {
                         copy_all(&mut migration, &source).await;
                         drop(migration.end(source.ending_split(&splits)).await.unwrap());
@@ -419,4 +427,61 @@ async fn a_process_finds_out_whether_another_one_has_gone_on_also_after_its_own_
     assert_eq!(second.is_superseded().await, Ok(false));
     open(&engine).await.unwrap().end(source.ending()).await.unwrap().found().await.unwrap();
     assert_eq!((first.is_superseded().await, second.is_superseded().await), (Ok(true), Ok(true)));
+}
+
+/// One that has copied all, of a source that has changed since.
+async fn one_change_behind(engine: &Arc<FaultEngine>) -> (Migration, Source, (Vec<Arrival>, Revision)) {
+    let (mut migration, mut source) = (open(engine).await.unwrap(), filled());
+    migration.start(source.revision()).await.unwrap();
+    copy_all(&mut migration, &source).await;
+    source.write(&[(0, Some(9))].into());
+    let change = source.changes(migration.state().watched, 1);
+    (migration, source, change)
+}
+
+#[tokio::test]
+async fn who_has_slept_stays_fenced_by_one_that_got_no_further_than_its_claim() {
+    let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
+    let (mut asleep, _, (changes, through)) = one_change_behind(&engine).await;
+    engine.script_commits([CommitFault::UndeterminedApplied]);
+    assert!(open(&engine).await.is_err());
+    open(&engine).await.unwrap().end(filled().ending()).await.unwrap().found().await.unwrap();
+    assert_eq!(asleep.changes(changes, through).await, Err(MigrationFailure::Rival));
+}
+
+#[tokio::test]
+async fn a_step_without_an_answer_is_gone_on_from_unless_another_one_has() {
+    let faults = [CommitFault::UndeterminedApplied, CommitFault::UndeterminedNotApplied];
+    for (fault, has_rival) in faults.into_iter().flat_map(|fault| [(fault, false), (fault, true)]) {
+        let memory = Arc::new(MemoryEngine::new());
+        let engine = Arc::new(FaultEngine::new(memory.clone()));
+        let (mut migration, source, (changes, through)) = one_change_behind(&engine).await;
+        engine.script_commits([fault]);
+        assert!(migration.changes(changes, through).await.unwrap_err().may_pass());
+        if has_rival {
+            let mut rival = open(&memory).await.unwrap();
+            copy_all(&mut rival, &source).await;
+            rival.start(through).await.unwrap();
+            let goes_on = async { migration.recover().await.and(migration.start(through).await) };
+            assert_eq!(goes_on.await, Err(MigrationFailure::Rival), "{fault:?}");
+            migration = rival;
+        }
+        migration.recover().await.unwrap();
+        copy_all(&mut migration, &source).await;
+        migration.end(source.ending()).await.unwrap().found().await.unwrap();
+        is_as_source(memory, &source).await;
+    }
+}
+
+#[tokio::test]
+async fn a_claim_that_came_too_late_and_stays_supersedes_nobody() {
+    let (engine, source) = (Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new()))), filled());
+    let (mut first, claim) = (open(&engine).await.unwrap(), engine.hold_next_commit());
+    let (second, ()) = tokio::join!(open(&engine), async {
+        claim.reached().await;
+        first.start(source.revision()).await.unwrap();
+        copy_all(&mut first, &source).await;
+        claim.release();
+    });
+    assert_eq!((second.err(), first.is_superseded().await), (Some(MigrationFailure::Rival), Ok(false)));
 }

@@ -133,7 +133,12 @@ impl MigrateFailure {
         }
     }
 
-    /// Whether another connection may do better.
+    /// Whether the engine that is copied to may do better after a while.
+    pub(super) fn is_engine_away(&self) -> bool {
+        matches!(self, MigrateFailure::Target { source, .. } if source.may_pass())
+    }
+
+    /// Whether another connection with the source may do better.
     pub(super) fn may_pass(&self) -> bool {
         match self {
             MigrateFailure::Server(status) => {

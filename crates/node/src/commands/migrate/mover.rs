@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::SystemRandom;
+use base::{Clock, SystemClock, SystemRandom};
 use engine::Engine;
 use layout::KeySpace;
 use layout::map::PartitionMap;
@@ -18,13 +18,15 @@ use super::{SourceArguments, stop::Stop};
 use crate::commands::bar::Bar;
 use crate::commands::store::{Founding, RevisionLimit};
 
-/// A source that does not answer is asked so often, a second apart, before this ends; what got on starts the count anew.
+/// A source or an engine that does not answer is asked so often, a second apart, before this ends; what got on starts the count anew.
 const TRIES_MAX: usize = 60;
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// So many answers of a watch are carried over together, so that a writer is not faster; and between two pages no more.
 const TOLD_AT_ONCE_MAX: usize = 1024;
 /// And no further one when they have so many bytes.
 const TOLD_BYTES_MAX: usize = 4 << 20;
+/// For so long changes are gathered while it only follows. Each batch leaves a deleted record, which on TiKV the next run has to pass over.
+const GATHER_FOR: Duration = Duration::from_secs(1);
 /// How often everything is copied anew because the source has compacted what was still to come.
 const COPIES_MAX: usize = 10;
 /// How often the source is asked where it stands.
@@ -79,14 +81,14 @@ struct Gathered {
 }
 
 impl Gathered {
-    /// What is there already, behind what came first.
-    async fn of(watch: &mut Watch, first: Option<Told>) -> Result<Gathered, MigrateFailure> {
-        let mut gathered = Gathered::default();
+    /// What is there within `time`, behind what came first.
+    async fn of(watch: &mut Watch, first: Option<Told>, time: Duration) -> Result<Gathered, MigrateFailure> {
+        let (mut gathered, late) = (Gathered::default(), SystemClock.now() + time);
         let mut next = first;
         while !gathered.is_compacted && !gathered.is_full() {
             let told = match next.take() {
                 Some(told) => told,
-                None => match watch.ready().await? {
+                None => match watch.within(late.saturating_sub(SystemClock.now())).await? {
                     Some(told) => told,
                     None => break,
                 },
@@ -169,18 +171,18 @@ impl<'a> Mover<'a> {
         self.keys_there
     }
 
-    /// Copies what is not copied, and follows. A source that does not answer for a while is waited for.
+    /// Copies what is not copied, and follows. A source or an engine that does not answer for a while is waited for.
     pub(super) async fn run(&mut self, until: Until) -> Result<Ended, MigrateFailure> {
         let mut tries = 0;
         loop {
             let before = self.migration.state().clone();
             let failure = match self.run_connected(until).await {
-                Err(failure) if failure.may_pass() => failure,
+                Err(failure) if failure.may_pass() || failure.is_engine_away() => failure,
                 Err(MigrateFailure::Stopped) => return Ok(Ended::Stopped),
                 ended => return ended,
             };
             tries = if *self.migration.state() == before { tries + 1 } else { 1 };
-            match self.wait_for_source(failure, tries).await {
+            match self.wait_after(failure, tries).await {
                 Err(MigrateFailure::Stopped) => return Ok(Ended::Stopped),
                 waited => waited?,
             }
@@ -192,7 +194,7 @@ impl<'a> Mover<'a> {
         self.patiently(async |mover| mover.stop.or(mover.source.page(start, Some(at))).await).await
     }
 
-    /// Asks the source for what can be asked twice, until it answers or has not for long.
+    /// Asks the source or the engine for what can be asked twice, until it answers or has not for long.
     pub(super) async fn patiently<T>(
         &mut self,
         ask: impl AsyncFn(&mut Self) -> Result<T, MigrateFailure>,
@@ -201,16 +203,23 @@ impl<'a> Mover<'a> {
         loop {
             tries += 1;
             match ask(self).await {
-                Err(failure) if failure.may_pass() => self.wait_for_source(failure, tries).await?,
+                Err(failure) if failure.may_pass() || failure.is_engine_away() => {
+                    self.wait_after(failure, tries).await?
+                }
                 answered => return answered,
             }
         }
     }
 
     /// Pauses and connects anew, after so many tries in a row have failed; gives the failure back when they are too many.
-    async fn wait_for_source(&mut self, failure: MigrateFailure, tries: usize) -> Result<(), MigrateFailure> {
+    async fn wait_after(&mut self, failure: MigrateFailure, tries: usize) -> Result<(), MigrateFailure> {
         if tries > TRIES_MAX {
             return Err(failure);
+        }
+        if failure.is_engine_away() {
+            self.bar.say(format!("waiting: {failure}"));
+            // No orderly stop: how far the copy has got is not known.
+            return if self.stop.asked_within(TRY_AGAIN_AFTER).await { Err(failure) } else { Ok(()) };
         }
         self.bar.say(format!("waiting for the source: {failure}"));
         if self.stop.asked_within(TRY_AGAIN_AFTER).await {
@@ -226,6 +235,7 @@ impl<'a> Mover<'a> {
     }
 
     async fn run_connected(&mut self, until: Until) -> Result<Ended, MigrateFailure> {
+        self.migration.recover().await.map_err(MigrateFailure::of_target(self.place))?;
         let mut goal = self.ask().await?.revision;
         let mut watch = self.watch().await?;
         let mut ticks = tokio::time::interval(LAG_EVERY);
@@ -239,7 +249,8 @@ impl<'a> Mover<'a> {
                 self.ask().await?;
                 self.show_lag();
             }
-            let gathered = Gathered::of(&mut watch, first.take()).await?;
+            let time = if until == Until::Stopped && first.is_some() { GATHER_FOR } else { Duration::ZERO };
+            let gathered = Gathered::of(&mut watch, first.take(), time).await?;
             let is_all = !gathered.is_full();
             // Of the last revision there may be a part only: the copy is of one revision when the rest has come.
             goal = gathered.changes.last().map_or(goal, |last| goal.max(last.revision()));

@@ -90,8 +90,10 @@ pub(super) async fn switch(mover: &mut Mover<'_>, fence: bool) -> Result<Moved, 
         Err(failure) if fence => failure,
         switched => return switched,
     };
-    // Where there may be a new store, nobody is to write to the old one by mistake.
-    let stays = was_fenced || failure.may_be_switched() || mover.migration.is_superseded().await == Ok(true);
+    // Where there may be a new store, nobody is to write to the old one by mistake. Others may reach an engine that this one does not.
+    let stays = was_fenced
+        || failure.may_be_switched()
+        || mover.migration.is_superseded().await.unwrap_or_else(|unread| unread.may_pass());
     // Also when it is not known whether the alarm was raised.
     match !stays && mover.unfence().await {
         true => Err(failure),
@@ -180,7 +182,7 @@ async fn end(mover: &mut Mover<'_>, equal: &Equal) -> Result<Option<Moved>, Migr
         // The next run takes back what was written: that reads all of the copy.
         Err(failure) if !failure.may_pass() => return Err(failure),
         other => {
-            mover.migration = mover.reopened().await?;
+            mover.migration.take_back(ready).await.map_err(&of_target)?;
             return other.map(|_| None);
         }
     }
@@ -228,7 +230,7 @@ async fn compare(mover: &mut Mover<'_>) -> Result<Option<Equal>, MigrateFailure>
             Err(MigrateFailure::Server(status)) if is_compacted(&status) => return Ok(None),
             Err(failure) => return Err(failure),
         };
-        is_copied(mover, &start, &page, revision).await?;
+        mover.patiently(async |mover| is_copied(mover, &start, &page, revision).await).await?;
         page.versions.iter().for_each(|version| equal.add(version));
         mover.bar.say(format!(
             "comparing at revision {revision}: {} of {} keys",
@@ -277,10 +279,13 @@ async fn follow_deletions(mover: &mut Mover<'_>, equal: &mut Equal) -> Result<bo
         let (arrivals, gone): (Vec<Arrival>, Vec<Copied>) = deletions.into_iter().unzip();
         let carried_over = mover.migration.changes(arrivals, through).await;
         carried_over.map_err(MigrateFailure::of_target(mover.place))?;
-        for version in &gone {
-            let nothing = Page { versions: Vec::new(), at: through, rest: Some(version.key.successor()) };
-            is_copied(mover, version.key.bytes(), &nothing, through).await?;
-            equal.remove(version);
+        let left = mover.migration.newest_of(gone.iter().map(|version| &version.key)).await;
+        for (version, left) in gone.into_iter().zip(left.map_err(MigrateFailure::of_target(mover.place))?) {
+            if left.is_some() {
+                let place = mover.place.to_owned();
+                return Err(MigrateFailure::Differs { place, key: version.key, revision: through });
+            }
+            equal.remove(&version);
         }
         equal.revision = through;
     }

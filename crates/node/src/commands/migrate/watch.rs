@@ -90,9 +90,9 @@ impl Watch {
         Ok(Told::Changes(known, through))
     }
 
-    /// What is there already.
-    pub(super) async fn ready(&mut self) -> Result<Option<Told>, MigrateFailure> {
-        tokio::time::timeout(Duration::ZERO, self.next()).await.ok().transpose()
+    /// The next that it tells within this time.
+    pub(super) async fn within(&mut self, time: Duration) -> Result<Option<Told>, MigrateFailure> {
+        tokio::time::timeout(time, self.next()).await.ok().transpose()
     }
 
     /// All changes of the revision that this was opened at, which is the newest one.

@@ -3,7 +3,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use engine::fault::{CommitFault, FaultEngine};
+use engine::fault::{CommitFault, FaultEngine, FaultRates, ReadFault};
 use engine::{Engine, MemoryEngine};
 use futures_util::FutureExt;
 use model::KeyMeta;
@@ -204,7 +204,9 @@ async fn a_run_that_is_stopped_leaves_the_fence_when_another_one_has_gone_on() {
     let temp = tempfile::tempdir().unwrap();
     let (from, running) = serve(["--engine=memory", "--name=a"]).await;
     let arguments = to_move(&from, temp.path());
-    let founding = in_memory(&arguments).await;
+    let mut founding = in_memory(&arguments).await;
+    let engine = Arc::new(FaultEngine::new(founding.engine));
+    founding.engine = engine.clone();
     let mut first = open(&founding, &arguments).await.unwrap();
     first.run(Until::CaughtUp).await.unwrap();
     first.stop.ask();
@@ -213,6 +215,9 @@ async fn a_run_that_is_stopped_leaves_the_fence_when_another_one_has_gone_on() {
     move_to(&founding, &arguments).await.unwrap();
     assert!(matches!(switch(&mut first, true).await, Err(MigrateFailure::Fenced(_))));
     assert!(first.source.is_fenced().await.unwrap());
+    assert!(first.unfence().await);
+    engine.script_reads([ReadFault::Unavailable]);
+    assert!(matches!(switch(&mut first, true).await, Err(MigrateFailure::Fenced(_))), "or may have");
     running.drain().await.unwrap();
 }
 
@@ -228,5 +233,34 @@ async fn a_run_that_is_stopped_does_not_wait_for_the_source() {
     assert!(matches!(mover.run(Until::Stopped).now_or_never(), Some(Ok(Ended::Stopped))));
     let opening = Mover::open((&arguments.from, "here"), mover.source, &founding, mover.stop);
     assert!(matches!(opening.now_or_never(), Some(Err(MigrateFailure::Stopped))));
+    running.drain().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_engine_that_fails_is_waited_for_and_deletions_are_followed_many_at_a_time() {
+    let temp = tempfile::tempdir().unwrap();
+    let (from, running) = serve(["--engine=memory", "--name=a"]).await;
+    let arguments = to_move(&from, temp.path());
+    let (mut founding, engine) =
+        (in_memory(&arguments).await, Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new()))));
+    founding.engine = engine.clone();
+    let mut mover = open(&founding, &arguments).await.unwrap();
+    mover.run(Until::CaughtUp).await.unwrap();
+    let mut kv = KvClient::new(arguments.from.connect(&from).await.unwrap());
+    for number in 0..100 {
+        kv.put(PutRequest { key: format!("k{number}").into(), ..PutRequest::default() }).await.unwrap();
+    }
+    engine.script_commits([CommitFault::UndeterminedApplied]);
+    mover.run(Until::CaughtUp).await.unwrap();
+    engine.script_reads([ReadFault::Unavailable]);
+    let mut equal = compare(&mut mover).await.unwrap().unwrap();
+    assert_eq!((equal.keys, engine.counts().undetermined, engine.counts().read_errors), (100, 1, 1));
+    kv.delete_range(DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false })
+        .await
+        .unwrap();
+    // Takes no time here, and is counted.
+    engine.inject(FaultRates { delayed: 1000, ..FaultRates::default() }, 1);
+    assert!(follow_deletions(&mut mover, &mut equal).await.unwrap());
+    assert_eq!((equal.keys, engine.counts().delayed), (0, 5), "two snapshots, a read of each, and a commit");
     running.drain().await.unwrap();
 }
