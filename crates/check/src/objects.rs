@@ -334,21 +334,7 @@ impl Checking<'_> {
     async fn look_up_leases(&mut self, index: &mut Index) -> Result<(), ReadError> {
         let attached = std::mem::take(&mut index.attached);
         let records: Vec<_> = attached.iter().map(|(_, lease)| self.space.lease_key(*lease)).collect();
-        let found = match self.snapshot.get_many(&records).await {
-            Ok(found) => found,
-            // One that cannot be read is there, and was told: the others are asked for one by one.
-            Err(ReadError::Corrupt(_)) => {
-                let mut found = Vec::with_capacity(records.len());
-                for record in &records {
-                    found.push(match self.snapshot.get(record).await {
-                        Err(ReadError::Corrupt(_)) => Some(Bytes::new()),
-                        read => read?,
-                    });
-                }
-                found
-            }
-            Err(error) => return Err(error),
-        };
+        let found = self.lease_records(&records).await?;
         for (((key, lease), record), found) in attached.iter().zip(&records).zip(found) {
             if found.is_none() {
                 let text = format!(

@@ -10,7 +10,7 @@ use crate::Checking;
 use crate::finding::{Finding, Phase, Problem};
 
 /// One page has at most so many records.
-const RECORDS_PER_PAGE_MAX: usize = 1024;
+pub(crate) const RECORDS_PER_PAGE_MAX: usize = 1024;
 /// Of objects fewer: TiKV is asked by the number alone, and does not tell before that the next ones are large.
 const OBJECTS_PER_PAGE_MAX: usize = 256;
 /// And no further one when they have so many bytes: values of 1.5 MiB are usual at most.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use bytes::Bytes;
 use engine::ReadError;
 use layout::log::{Body, PartitionId, Slot, SystemChange};
 use layout::map::PartitionMap;
@@ -12,7 +13,7 @@ use crate::Checking;
 use crate::finding::{Finding, Phase, Problem};
 use crate::log::{Last, after_damage};
 use crate::meta::Positions;
-use crate::pages::Pages;
+use crate::pages::{Pages, RECORDS_PER_PAGE_MAX};
 
 /// Of so many leases the log's last word is remembered and compared: those of the slots that are kept, 64 MiB at most.
 const LEASES_COMPARED_MAX: usize = 1 << 20;
@@ -132,8 +133,11 @@ impl Checking<'_> {
         }
         let mut leases: Vec<_> = word.leases.iter().collect();
         leases.sort_unstable_by_key(|(lease, _)| lease.0);
-        for (lease, word) in leases {
-            self.compare_lease(*lease, *word).await?;
+        for some in leases.chunks(RECORDS_PER_PAGE_MAX) {
+            let keys = Vec::from_iter(some.iter().map(|(lease, _)| self.space.lease_key(**lease)));
+            for ((lease, word), record) in some.iter().zip(self.lease_records(&keys).await?) {
+                self.compare_lease(**lease, **word, record);
+            }
         }
         for (alarm, raised) in &word.alarms {
             let key = self.space.alarm_key(*alarm);
@@ -150,17 +154,27 @@ impl Checking<'_> {
         Ok(())
     }
 
-    async fn compare_lease(&mut self, lease: LeaseId, word: LeaseWord) -> Result<(), ReadError> {
+    /// One that cannot be read is there, and empty: it was told when the leases were read.
+    pub(crate) async fn lease_records(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        match self.snapshot.get_many(keys).await {
+            Err(ReadError::Corrupt(_)) => {}
+            read => return read,
+        }
+        let mut found = Vec::with_capacity(keys.len());
+        for key in keys {
+            found.push(match self.snapshot.get(key).await {
+                Err(ReadError::Corrupt(_)) => Some(Bytes::new()),
+                read => read?,
+            });
+        }
+        Ok(found)
+    }
+
+    fn compare_lease(&mut self, lease: LeaseId, word: LeaseWord, record: Option<Bytes>) {
         let key = self.space.lease_key(lease);
-        let record = match self.snapshot.get(&key).await {
-            Ok(record) => record,
-            // It was told when the leases were read.
-            Err(ReadError::Corrupt(_)) => return Ok(()),
-            Err(error) => return Err(error),
-        };
         let stored = match record.map(|record| self.space.decode_system(&key, &record)) {
             Some(Ok(SystemRecord::Lease(_, record))) => Some(record),
-            Some(_) => return Ok(()),
+            Some(_) => return,
             None => None,
         };
         let (problem, what) = match (word, stored) {
@@ -176,7 +190,7 @@ impl Checking<'_> {
             (LeaseWord::Revoking, Some(LeaseRecord { revoking: false, .. })) => {
                 (Problem::Contradiction, "and its record does not")
             }
-            _ => return Ok(()),
+            _ => return,
         };
         let word = match word {
             LeaseWord::Granted(ttl_secs) => format!("granted for {ttl_secs} s"),
@@ -185,6 +199,5 @@ impl Checking<'_> {
         };
         let text = format!("the log says that the lease {:x} is {word}, {what}", lease.0);
         self.found(Finding::new(problem, text).record(&key));
-        Ok(())
     }
 }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use base::SeededRandom;
-use engine::MemoryEngine;
+use engine::fault::{FaultEngine, FaultRates};
+use engine::{Engine, MemoryEngine};
 use layout::log::{Body, Epoch, Incarnation, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
 use model::{Change, ChangeKind, KeyMeta, LeaseId, Revision};
 use partition::Import;
 
-use crate::common::{Machine, Records, key, space};
+use crate::common::{Machine, Records, check_in, key, space};
 use crate::life::Life;
 
 const NONE: Vec<String> = Vec::new();
@@ -124,4 +125,17 @@ async fn a_store_that_was_imported_is_sound_also_when_it_goes_on() {
         assert_eq!(machine.records().await.problems().await, NONE);
         machine.stop().await;
     }
+}
+
+#[tokio::test]
+async fn leases_are_not_read_one_by_one() {
+    let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
+    for lease in 1..=200 {
+        machine.grant(lease).await;
+    }
+    let engine = FaultEngine::new(machine.engine.clone());
+    // Takes no time here, and is counted.
+    engine.inject(FaultRates { delayed: 1000, ..FaultRates::default() }, 1);
+    assert_eq!(check_in(engine.snapshot().await.unwrap().as_ref()).await.1, []);
+    assert!((1..50).contains(&engine.counts().delayed), "{:?}", engine.counts());
 }
