@@ -111,8 +111,8 @@ impl View {
     /// As [`View::range`], for who wants to know how large the answer is before it is in memory.
     pub async fn list<'a>(&'a self, op: &'a RangeOp) -> Result<Listed<'a>, ReadFailure> {
         let needed = versions_needed(op);
-        // A single key is looked up once: how many there are is whether it was found.
-        let is_count_found = needed > 0 && op.range.is_single();
+        // What is read whole is not gone through twice: of an older state that is a scan of the engine.
+        let is_count_found = needed == usize::MAX || needed > 0 && op.range.is_single();
         let count = if is_count_found { 0 } else { self.count(&op.range).await? };
         let (mut found, mut bytes) = (Vec::new(), 0);
         let mut rest = (needed > 0).then(|| op.range.clone());
