@@ -23,49 +23,36 @@ pub(crate) enum Refusal {
 /// Reads what `commit` of a transaction answered. Both certain refusals can only come from a prewrite, and the commit
 /// request is sent when every prewrite has succeeded.
 pub(crate) fn refusal(error: &Error) -> Refusal {
-    let mut found = Refusal::Unclear;
-    each_key_error(error, &mut |error| {
-        if let Some(exists) = &error.already_exist {
-            found = Refusal::Exists(Bytes::copy_from_slice(&exists.key));
-        } else if error.conflict.is_some() && found == Refusal::Unclear {
-            found = Refusal::Conflict;
-        }
-    });
-    found
+    match of_keys(error).filter_map(|error| error.already_exist.as_ref()).last() {
+        Some(exists) => Refusal::Exists(Bytes::copy_from_slice(&exists.key)),
+        None if of_keys(error).any(|error| error.conflict.is_some()) => Refusal::Conflict,
+        None => Refusal::Unclear,
+    }
 }
 
 /// Whether the error says that a lock's transaction is unknown at its primary key: nothing was ever written there. Its
 /// owner is about to, or has died.
 pub(crate) fn is_txn_not_found(error: &Error) -> bool {
-    let mut found = matches!(error, Error::TxnNotFound(_));
-    each_key_error(error, &mut |error| found |= error.txn_not_found.is_some());
-    found
+    matches!(error, Error::TxnNotFound(_)) || of_keys(error).any(|error| error.txn_not_found.is_some())
 }
 
 /// Whether locks are in the way, of whatever kind.
 pub(crate) fn is_about_locks(error: &Error) -> bool {
-    let mut found = false;
-    each(error, &mut |error| found |= matches!(error, Error::ResolveLockError(_)) || is_txn_not_found(error));
-    each_key_error(error, &mut |error| found |= error.locked.is_some());
-    found
+    all_in(error).any(|error| match error {
+        Error::KeyError(error) => error.locked.is_some() || error.txn_not_found.is_some(),
+        other => matches!(other, Error::ResolveLockError(_) | Error::TxnNotFound(_)),
+    })
 }
 
 /// Whether what was asked for does not fit into a message.
 pub(crate) fn is_too_large(error: &Error) -> bool {
-    let mut found = false;
-    each(error, &mut |error| {
-        if let Error::GrpcAPI(status) = error {
-            found |= matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted);
-        }
-    });
-    found
+    let says_so = |code| matches!(code, Code::OutOfRange | Code::ResourceExhausted);
+    all_in(error).any(|error| matches!(error, Error::GrpcAPI(status) if says_so(status.code())))
 }
 
 /// Whether a store took no connection, or PD does not say where it is, as of one that was removed. A request that fails on one that was made is another error.
 pub(crate) fn is_not_connected(error: &Error) -> bool {
-    let mut found = false;
-    each(error, &mut |error| found |= matches!(error, Error::Grpc(_) | Error::InternalError { .. }));
-    found
+    all_in(error).any(|error| matches!(error, Error::Grpc(_) | Error::InternalError { .. }))
 }
 
 /// Whether a store has taken a request, and not answered it in time.
@@ -75,46 +62,24 @@ pub(crate) fn is_late(error: &Error) -> bool {
 
 /// Whether TiKV has no space left.
 pub(crate) fn is_disk_full(error: &Error) -> bool {
-    let mut found = false;
-    each(error, &mut |error| {
-        if let Error::RegionError(region) = error {
-            let region: &ProtoRegionError = region;
-            found |= region.disk_full.is_some();
-        }
-    });
-    found
+    of_regions(error).any(|error| error.disk_full.is_some())
 }
 
 /// How long TiKV is to be left alone, if it says that it is busy: for as long as it asks for, where it does.
 pub(crate) fn busy(error: &Error) -> Option<Duration> {
-    let mut found = None;
-    each(error, &mut |error| {
-        if let Error::RegionError(region) = error {
-            let region: &ProtoRegionError = region;
-            found =
-                found.max(region.server_is_busy.as_ref().map(|busy| Duration::from_millis(busy.backoff_ms)));
-        }
-    });
-    found.map(|asked| if asked.is_zero() { PAUSE_WHEN_BUSY } else { asked.min(REQUEST_TIME_MAX) })
+    let asked_ms =
+        of_regions(error).filter_map(|error| Some(error.server_is_busy.as_ref()?.backoff_ms)).max()?;
+    Some(if asked_ms == 0 { PAUSE_WHEN_BUSY } else { Duration::from_millis(asked_ms).min(REQUEST_TIME_MAX) })
 }
 
 /// Whether a record of the batch is larger than TiKV takes.
 pub(crate) fn is_entry_too_large(error: &Error) -> bool {
-    let mut found = false;
-    each(error, &mut |error| {
-        if let Error::RegionError(region) = error {
-            let region: &ProtoRegionError = region;
-            found |= region.raft_entry_too_large.is_some();
-        }
-    });
-    found
+    of_regions(error).any(|error| error.raft_entry_too_large.is_some())
 }
 
 /// The error in a line.
 pub(crate) fn text(error: &Error) -> String {
-    let mut said = None;
-    each(error, &mut |error| said = said.take().or_else(|| said_by_tikv(error)));
-    let text = said.unwrap_or_else(|| error.to_string());
+    let text = all_in(error).find_map(said_by_tikv).unwrap_or_else(|| error.to_string());
     match text.char_indices().nth(TEXT_CHARACTERS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
@@ -135,25 +100,29 @@ fn said_by_tikv(error: &Error) -> Option<String> {
     }
 }
 
-fn each_key_error(error: &Error, visit: &mut impl FnMut(&ProtoKeyError)) {
-    each(error, &mut |error| {
-        if let Error::KeyError(error) = error {
-            visit(error);
-        }
-    });
+fn of_keys(error: &Error) -> impl Iterator<Item = &ProtoKeyError> {
+    all_in(error).filter_map(|error| if let Error::KeyError(error) = error { Some(&**error) } else { None })
 }
 
-/// Visits the error and all that it wraps: `tikv-client` wraps the same error in one way here and in another there.
-fn each(error: &Error, visit: &mut impl FnMut(&Error)) {
-    visit(error);
-    match error {
-        Error::MultipleKeyErrors(errors) | Error::ExtractedErrors(errors) => {
-            errors.iter().for_each(|error| each(error, visit));
+fn of_regions(error: &Error) -> impl Iterator<Item = &ProtoRegionError> {
+    all_in(error)
+        .filter_map(|error| if let Error::RegionError(error) = error { Some(&**error) } else { None })
+}
+
+/// The error and all that it wraps, in their order: `tikv-client` wraps the same error in one way here and in another there.
+fn all_in(error: &Error) -> impl Iterator<Item = &Error> {
+    let mut left = vec![error];
+    std::iter::from_fn(move || {
+        let error = left.pop()?;
+        match error {
+            Error::MultipleKeyErrors(errors) | Error::ExtractedErrors(errors) => {
+                left.extend(errors.iter().rev())
+            }
+            Error::UndeterminedError(inner) | Error::PessimisticLockError { inner, .. } => left.push(inner),
+            _ => {}
         }
-        Error::UndeterminedError(error) => each(error, visit),
-        Error::PessimisticLockError { inner, .. } => each(inner, visit),
-        _ => {}
-    }
+        Some(error)
+    })
 }
 
 #[cfg(test)]

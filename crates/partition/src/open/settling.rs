@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::{PlantedBug, is_planted};
+use base::{PlantedBug, before, is_planted};
 use engine::KeySpan;
 use layout::Span;
 use layout::log::{PartitionId, Slot};
@@ -69,12 +69,8 @@ impl Opening {
     }
 
     async fn settle_within(&self, span: Span, time_max: Duration) -> Result<(), String> {
-        let clock = &self.world.clock;
-        tokio::select! {
-            // What is done counts.
-            biased;
-            settled = self.settle([span]) => settled.map_err(|failure| failure.to_string()),
-            () = clock.sleep_until(clock.now() + time_max) => Err("it takes too long".to_owned()),
-        }
+        let clock = self.world.clock.as_ref();
+        let settled = before(clock, clock.now() + time_max, self.settle([span])).await;
+        settled.ok_or("it takes too long")?.map_err(|failure| failure.to_string())
     }
 }
