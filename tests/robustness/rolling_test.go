@@ -31,11 +31,14 @@ const (
 // all endpoints, as kube-apiserver has, does not notice that each server is replaced.
 func TestARollingRestartFailsNoRequest(t *testing.T) {
 	f := startFleet(t, harness.StartTikv(t), harness.Flags("--leader-lease", rollingLease.String()))
-	client, err := clientv3.New(clientv3.Config{Endpoints: f.Endpoints(), Logger: zap.NewNop()})
+	client, err := clientv3.New(clientv3.Config{Endpoints: f.Endpoints()[:1], Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
+	harness.Eventually(t, "the client learns of the other servers from the one that it knows", func() bool {
+		return client.Sync(t.Context()) == nil && len(client.Endpoints()) == len(f.members)
+	})
 	var stop atomic.Bool
 	var answered atomic.Int64
 	var waits longestWaits

@@ -285,6 +285,7 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
     let cluster = Cluster::with_faults();
     let members = spread_for_long(&cluster).await;
     let channel = members[0].connect().await;
+    let mut timestamps = Vec::new();
     for key in KEYS {
         // Heartbeats, and looks for them, come between some of the writes: the median tells what a write needs.
         let mut costs = Vec::new();
@@ -297,11 +298,14 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
             costs.push((calls.values().sum::<u64>(), calls));
         }
         costs.sort();
-        let (_, median) = costs.swap_remove(costs.len() / 2);
+        let (_, mut median) = costs.swap_remove(costs.len() / 2);
+        timestamps.extend(median.remove("Tso"));
         // All of its records lie in one region.
         let expected = [("KvPrewrite", 1), ("KvCommit", 1), ("BatchCommands", 2)];
         assert_eq!(median, expected.map(|(call, count)| (call.to_owned(), count)).into(), "{key}");
     }
+    timestamps.sort_unstable();
+    assert_eq!(timestamps, [2, 2, 3, 3, 3, 3], "for another owner the leader looks at its lease");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -96,6 +96,7 @@ func (e *entrance) giveTimestamps(stream pdpb.PD_TsoServer, answer func(*pdpb.Ts
 		if silenced != e.faults.silenced.Load() {
 			continue
 		}
+		e.faults.count("Tso")
 		response, err := answer(request)
 		if err == nil {
 			err = stream.Send(response)

@@ -108,6 +108,13 @@ func (f *faults) unmet() (calls int64) {
 	return calls
 }
 
+// count counts a call that meets no fault.
+func (f *faults) count(method string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.counts[method]++
+}
+
 // meet counts a call and returns the fault that it meets, if it meets one.
 func (f *faults) meet(method string, request any) (fault, bool) {
 	meant := contextOf(request)

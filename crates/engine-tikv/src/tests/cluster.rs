@@ -183,9 +183,9 @@ impl Cluster {
         self.counts().await.get(method).copied().unwrap_or(0)
     }
 
-    /// How often anything was.
+    /// How often anything was that can meet a fault.
     pub(super) async fn all_calls(&self) -> u64 {
-        self.counts().await.values().sum()
+        self.counts().await.iter().filter(|(method, _)| *method != "Tso").map(|(_, count)| count).sum()
     }
 
     async fn counts(&self) -> HashMap<String, u64> {
