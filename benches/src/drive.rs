@@ -57,10 +57,9 @@ pub(crate) struct Driven {
 }
 
 impl Driven {
-    /// The worst 99.9th percentile of a second, in microseconds, over the seconds `from..until`.
-    pub(crate) fn worst_second_us(&self, from: usize, until: usize) -> u64 {
-        let seconds = self.seconds.iter().take(until).skip(from);
-        seconds.map(|second| second.value_at_quantile(0.999)).max().unwrap_or(0)
+    /// The 99.9th percentile of each second, in milliseconds.
+    pub(crate) fn tails_ms(&self) -> Vec<f64> {
+        self.seconds.iter().map(|second| second.value_at_quantile(0.999) as f64 / 1000.0).collect()
     }
 }
 

@@ -11,6 +11,7 @@ mod raw;
 mod scattered;
 mod sizes;
 mod stage;
+mod stalls;
 mod starts;
 mod takeover;
 mod watches;
@@ -48,7 +49,7 @@ enum Play {
     Scattered,
     Start,
     Fleet,
-    Takeover { row: &'static str, is_killed: bool },
+    Takeover { row: &'static str, going: takeover::Going },
     Raw,
     Aged,
     Size { keys: u64 },
@@ -207,8 +208,10 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     for (name, value_bytes) in VALUES {
         for clients in CLIENTS {
             let name = format!("{name}-{clients}c");
-            let rows = ["create", "update", "get", "delete"].map(|phase| format!("{phase}/{name}")).to_vec();
-            let about = "kube-apiserver's create, update, read and delete of single objects";
+            let rows =
+                ["create", "update", "get", "hot", "delete"].map(|phase| format!("{phase}/{name}")).to_vec();
+            let about =
+                "kube-apiserver's create, update, read (hot: of the same 2,000) and delete of single objects";
             all.push(Scenario { name, about, rows, value_bytes, play: Play::Objects { clients } });
         }
     }
@@ -242,9 +245,9 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     add("start", "the start of a server on many keys", &rows, 512, Play::Start);
     let about = "what each server of a fleet pays, by where clients are and who owns their keys";
     add("fleet", about, &fleet::rows(), 512, Play::Fleet);
-    let about = "how long clients of the other servers wait when the leader of a fleet goes";
-    for (row, is_killed) in takeover::ROWS {
-        add(row, about, &[row], 512, Play::Takeover { row, is_killed });
+    let about = "how long clients of the other servers wait when the leader of a fleet goes, or an owner";
+    for (row, going) in takeover::ROWS {
+        add(row, about, &[row], 512, Play::Takeover { row, going });
     }
     let about = "what lies below: appended files, the engine by itself (floor), plain transactions (tikv-1)";
     add("raw", about, &raw::ROWS, 512, Play::Raw);
@@ -354,9 +357,7 @@ impl Scenario {
             Play::Scattered => scattered::play(stage, self.value_bytes).await,
             Play::Start => starts::play(stage, self.value_bytes).await,
             Play::Fleet => fleet::play(stage, self.value_bytes).await,
-            Play::Takeover { row, is_killed } => {
-                takeover::play(stage, row, is_killed, self.value_bytes).await
-            }
+            Play::Takeover { row, going } => takeover::play(stage, row, going, self.value_bytes).await,
             Play::Raw => raw::play(stage, self.value_bytes).await,
             Play::Aged => aged::play(stage, self.value_bytes).await,
             Play::Size { keys } => sizes::play(stage, keys, self.value_bytes).await,

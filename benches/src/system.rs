@@ -312,11 +312,10 @@ impl Running {
         self.start().await
     }
 
-    /// Ends the first server, and leaves the others; of a fleet that was just started it is the leader. With `kill` it is not
-    /// asked, but killed.
-    pub(crate) async fn end_first(&mut self, kill: bool) -> Result<(), Error> {
-        self.endpoints.remove(0);
-        self.front.remove(0).stop(kill).await
+    /// Ends the server at this place, and leaves the others. With `kill` it is not asked, but killed.
+    pub(crate) async fn end_server(&mut self, place: usize, kill: bool) -> Result<(), Error> {
+        self.endpoints.remove(place);
+        self.front.remove(place).stop(kill).await
     }
 
     /// The processes that answer.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::fs::{Advice, fadvise};
 
 use super::Stage;
-use super::objects::{MANY, fill, reading};
+use super::objects::{MANY, Reads, fill, reading};
 use super::pods::listing;
 use crate::connection::Error;
 use crate::drive::Pace;
@@ -41,7 +41,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         let pace = Pace::full(MANY, stage.scale.scenario_time_max);
         match row {
             STREAM => stage.measure(row, listing(&stage.link.clone(), ONE_LIST, true, keys)).await?,
-            _ => stage.measure(row, reading(stage, &objects, pace, true)).await?,
+            _ => stage.measure(row, reading(stage, &objects, pace, Reads::Once)).await?,
         };
     }
     Ok(())

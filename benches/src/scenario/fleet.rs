@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::Stage;
-use super::objects::{MANY, Objects, creating, reading};
+use super::objects::{MANY, Objects, Reads, creating, reading};
 use super::pods::probing;
 use crate::connection::{Error, Link};
 use crate::drive::Pace;
@@ -42,7 +42,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         let work = creating(stage, &objects, Pace::full(clients, stage.scale.phase));
         stage.measure(row, work).await?;
     }
-    let work = reading(stage, &objects, Pace::full(MANY, stage.scale.phase), false);
+    let work = reading(stage, &objects, Pace::full(MANY, stage.scale.phase), Reads::All);
     stage.measure(READS, work).await?;
     stage.measure(PROBES, probing(&stage.link.clone(), stage.scale.phase)).await?;
     Ok(())

@@ -11,6 +11,7 @@ use proto::etcdserverpb::{
 
 use super::Stage;
 use super::objects::{MANY, Objects, fill, filling, updating};
+use super::stalls::Standstills;
 use crate::connection::{Error, Link};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{EVENTS, Kind, OTHERS};
@@ -47,8 +48,9 @@ pub(super) async fn expiry(
     // Half of the time again behind the expiry.
     let pace = Pace { clients: UPDATE_CLIENTS, time: quiet + after / 2, rate: Some(UPDATES_PER_SEC) };
     let (updates, link, mut left) = (updating(stage, &others, pace), stage.link.clone(), 0);
+    let mut standstills = Standstills::default();
     let work = async {
-        let driven = updates.await?;
+        let driven = standstills.during(updates).await?;
         // What is put off until then is not felt.
         left = count(&link, EVENTS).await?;
         Ok(driven)
@@ -56,7 +58,7 @@ pub(super) async fn expiry(
     let driven = stage.measure(row, work).await?;
     let due = usize::try_from(quiet.as_secs())?;
     if let Some(driven) = driven {
-        worst(stage, row, &driven, due);
+        worst(stage, row, &driven, &standstills, due);
     }
     stage.extra(row, "keys left when the updates end", left as f64);
     let deadline = granted + after * EXPIRY_WAITS;
@@ -122,9 +124,11 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
         }
         Ok::<_, Error>(())
     };
-    let driven = async { tokio::try_join!(updates, compactions).map(|(driven, ())| driven) };
+    let mut standstills = Standstills::default();
+    let driven =
+        async { tokio::try_join!(standstills.during(updates), compactions).map(|(driven, ())| driven) };
     if let Some(driven) = stage.measure(row, driven).await? {
-        worst(stage, row, &driven, usize::try_from(quiet.as_secs())?);
+        worst(stage, row, &driven, &standstills, usize::try_from(quiet.as_secs())?);
     }
     stage.extra_disk(row);
     Ok(())
@@ -137,12 +141,8 @@ pub(super) async fn compact(link: &Link, revision: i64, physical: bool) -> Resul
     Ok(())
 }
 
-/// The worst second before and after something began, of equally many: of more seconds the worst one is worse.
-fn worst(stage: &mut Stage<'_>, row: &str, driven: &Driven, begun: usize) {
-    let millis = |from, until| driven.worst_second_us(from, until) as f64 / 1000.0;
-    // The first second has connections and caches that are new.
-    let seconds = begun.saturating_sub(1).min(driven.seconds.len().saturating_sub(begun));
-    let (quiet, busy) = (millis(begun - seconds, begun), millis(begun, begun + seconds));
-    stage.extra(row, "worst p99.9 ms, quiet", quiet);
-    stage.extra(row, "worst p99.9 ms, then", busy);
+fn worst(stage: &mut Stage<'_>, row: &str, driven: &Driven, standstills: &Standstills, begun: usize) {
+    for (name, number) in standstills.extras(&driven.tails_ms(), begun) {
+        stage.extra(row, name, number);
+    }
 }

@@ -191,20 +191,34 @@ pub(super) fn updating_until(
     }
 }
 
-/// Clients that read objects; with `once`, each object once.
+/// Which objects are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reads {
+    /// Each, again and again. Of large ones most are not in Orlop's cache.
+    All,
+    /// Each, and no second time.
+    Once,
+    /// The first [`HOT_OBJECTS`], again and again.
+    Hot,
+}
+
+/// With the largest values a third of Orlop's cache.
+const HOT_OBJECTS: u64 = 2000;
+
+/// Clients that read objects.
 pub(super) fn reading(
     stage: &Stage<'_>,
     objects: &Rc<Objects>,
     pace: Pace,
-    once: bool,
+    reads: Reads,
 ) -> impl Future<Output = Result<Driven, Error>> + use<> {
     let (link, objects) = (stage.link.clone(), objects.clone());
-    let count = objects.len().max(1);
+    let count = objects.len().clamp(1, if reads == Reads::Hot { HOT_OBJECTS } else { u64::MAX });
     async move {
         let operation = move |turn: Turn| {
             let objects = objects.clone();
             async move {
-                if once && turn.number >= count {
+                if reads == Reads::Once && turn.number >= count {
                     return Ok(None);
                 }
                 // Each in turn, but not in the order in which they were written.
@@ -325,7 +339,8 @@ pub(super) async fn phases(stage: &mut Stage<'_>, scenario: &Scenario, clients: 
         match phase {
             "create" => stage.measure(row, creating(stage, &objects, pace)).await?,
             "update" => stage.measure(row, updating(stage, &objects, pace)).await?,
-            "get" => stage.measure(row, reading(stage, &objects, pace, false)).await?,
+            "get" => stage.measure(row, reading(stage, &objects, pace, Reads::All)).await?,
+            "hot" => stage.measure(row, reading(stage, &objects, pace, Reads::Hot)).await?,
             _ => stage.measure(row, deleting(stage, &objects, pace)).await?,
         };
     }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::Stage;
-use super::objects::{MANY, Objects, creating, deleting, fill, reading, updating};
+use super::objects::{MANY, Objects, Reads, creating, deleting, fill, reading, updating};
 use super::pods::{counting, listing, probing};
 use super::watches::{Written, watched};
 use crate::connection::Error;
@@ -51,7 +51,7 @@ pub(super) async fn measure(
         "count" => stage.measure(row, counting(&link, pace.time, keys)).await?,
         "probe" => stage.measure(row, probing(&link, pace.time)).await?,
         "watch" => watched(stage, row, WATCHERS, (objects, Written::Updates)).await.map(|()| None)?,
-        "get" => stage.measure(row, reading(stage, objects, pace, false)).await?,
+        "get" => stage.measure(row, reading(stage, objects, pace, Reads::All)).await?,
         "update" => stage.measure(row, updating(stage, objects, pace)).await?,
         "create" => stage.measure(row, creating(stage, objects, pace)).await?,
         _ => stage.measure(row, deleting(stage, objects, pace)).await?,

@@ -1,10 +1,11 @@
-//! How long a fleet does not write when its leader goes.
+//! How long a fleet does not write when its leader goes, or another owner.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
 
 use super::Stage;
 use super::objects::{Objects, fill};
@@ -12,8 +13,24 @@ use crate::connection::{Error, Link};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::PODS;
 
-/// A row, and whether the leader is killed. Each is a scenario of its own: it leaves a fleet with one server less.
-pub(super) const ROWS: [(&str, bool); 2] = [("takeover/planned", false), ("takeover/killed", true)];
+/// Which server goes, and how.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Going {
+    /// The first one of a new fleet leads, and each owns some of the pods.
+    place: usize,
+    is_killed: bool,
+    /// Whether clients ask for leases instead: then the leader often dies within a record of the log that the others look at.
+    grants: bool,
+}
+
+/// Each is a scenario of its own: it leaves a fleet with one server less.
+pub(super) const ROWS: [(&str, Going); 5] = [
+    ("takeover/planned", Going { place: 0, is_killed: false, grants: false }),
+    ("takeover/killed", Going { place: 0, is_killed: true, grants: false }),
+    ("takeover/granting-killed", Going { place: 0, is_killed: true, grants: true }),
+    ("takeover/owner-planned", Going { place: 1, is_killed: false, grants: false }),
+    ("takeover/owner-killed", Going { place: 1, is_killed: true, grants: false }),
+];
 
 /// A steady load that the machine carries without effort, so that what takes long is the takeover.
 const CREATES_PER_SEC: f64 = 200.0;
@@ -22,11 +39,11 @@ const CLIENTS: usize = 500;
 /// How soon a client tries again after an error.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
-/// Clients of the other servers create objects while the leader ends. The longest wait is the time of the takeover, as they see it.
+/// Clients of the other servers create objects while one ends. The longest wait is the time of the takeover, as they see it.
 pub(super) async fn play(
     stage: &mut Stage<'_>,
     row: &str,
-    is_killed: bool,
+    going: Going,
     value_bytes: usize,
 ) -> Result<(), Error> {
     if !stage.running.system.is_fleet() {
@@ -35,15 +52,16 @@ pub(super) async fn play(
     }
     // The next leader has them in memory already: that has to show.
     let objects = fill(stage, PODS, stage.scale.cold_keys, value_bytes).await?;
-    let others = stage.running.endpoints.get(1..).unwrap_or_default();
-    let link = Rc::new(Link::open(others, stage.connections).await?);
+    let mut others = stage.running.endpoints.clone();
+    others.remove(going.place);
+    let link = Rc::new(Link::open(&others, stage.connections).await?);
     let pace = Pace { clients: CLIENTS, time: stage.scale.phase, rate: Some(CREATES_PER_SEC) };
     let failed = Rc::new(Cell::new(0_u32));
-    let leader_ends = async {
+    let one_ends = async {
         SystemClock.sleep_until(SystemClock.now() + stage.scale.phase / 2).await;
-        stage.running.end_first(is_killed).await
+        stage.running.end_server(going.place, going.is_killed).await
     };
-    let (driven, ()) = tokio::try_join!(creating(&link, pace, &objects, &failed), leader_ends)?;
+    let (driven, ()) = tokio::try_join!(creating(&link, pace, going.grants, &objects, &failed), one_ends)?;
     let longest = Duration::from_micros(driven.latency_us.max());
     stage.keep(row, driven).await?;
     stage.extra(row, "longest wait s", longest.as_secs_f64());
@@ -51,10 +69,11 @@ pub(super) async fn play(
     Ok(())
 }
 
-/// Clients that create objects, and each time another one until they have an answer.
+/// Clients that create objects or leases, and each time another one until they have an answer.
 async fn creating(
     link: &Rc<Link>,
     pace: Pace,
+    grants: bool,
     objects: &Rc<Objects>,
     failed: &Rc<Cell<u32>>,
 ) -> Result<Driven, Error> {
@@ -62,7 +81,9 @@ async fn creating(
     let operation = move |turn: Turn| {
         let (objects, failed) = (objects.clone(), failed.clone());
         async move {
-            while objects.create(&turn, 0).await.is_err() {
+            let create =
+                async || if grants { grant(&turn).await } else { objects.create(&turn, 0).await.map(drop) };
+            while create().await.is_err() {
                 failed.set(failed.get() + 1);
                 SystemClock.sleep_until(SystemClock.now() + RETRY_AFTER).await;
             }
@@ -70,4 +91,10 @@ async fn creating(
         }
     };
     drive(link, pace, operation).await
+}
+
+async fn grant(Turn { link, client, .. }: &Turn) -> Result<(), Error> {
+    let request = LeaseGrantRequest { ttl: 600, id: 0 };
+    let _: LeaseGrantResponse = link.connection(*client)?.call(&link.lease_grant, &request).await?;
+    Ok(())
 }

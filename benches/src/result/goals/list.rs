@@ -67,6 +67,12 @@ pub(super) const GOALS: &[Goal] = &[
         number: |round| round.times("floor", cpu),
     },
     Goal {
+        what: "CPU of a get of a hot object, × the floor's",
+        bound: AtMost(1.25),
+        is_for: |it| is_of(it, &["hot/"]) && has_many_clients(it),
+        number: |round| round.times("floor", cpu),
+    },
+    Goal {
         what: "gets a second, × etcd's",
         bound: AtLeast(2.0),
         is_for: gets_of_many,
@@ -179,15 +185,15 @@ pub(super) const GOALS: &[Goal] = &[
         number: |round| round.times("tikv-1", cpu),
     },
     Goal {
-        what: "seconds that a client waits when the leader stops",
+        what: "seconds that a client waits when a server stops",
         bound: AtMost(0.2),
-        is_for: |it| it.row == "takeover/planned" && is_of_several(it),
+        is_for: |it| it.row.starts_with("takeover/") && it.row.ends_with("planned") && is_of_several(it),
         number: |round| extra(round.measured, "longest wait s"),
     },
     Goal {
-        what: "seconds that a client waits when the leader is killed",
+        what: "seconds that a client waits when a server is killed",
         bound: AtMost(3.0),
-        is_for: |it| it.row == "takeover/killed" && is_of_several(it),
+        is_for: |it| it.row.starts_with("takeover/") && it.row.ends_with("killed") && is_of_several(it),
         number: |round| extra(round.measured, "longest wait s"),
     },
     Goal {
