@@ -123,6 +123,8 @@ impl Assigned {
         }
         drop(log);
         shared_log.set_whereabouts(Whereabouts::Here);
+        // Said once more: writes that were turned away meanwhile pause for ever longer, unless they hear of owners.
+        assignments.inner.owners.send_modify(|_| {});
         // Only then may the next one have it.
         if let Some(known) = assignments.place(self.place) {
             let mut known = known.lock();

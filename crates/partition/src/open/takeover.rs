@@ -209,13 +209,16 @@ impl Opening {
         let Some(silence) = seen else { return self.newest(system, Slot(0)).await };
         let known = silence.after;
         let held_up_for_a_lease = async {
+            clock.sleep_until(clock.now() + lease.look()).await;
             loop {
-                clock.sleep_until(clock.now() + lease.look()).await;
-                if self.can_read(&self.settings.space.log_key(system, known)).await
-                    && self.world.engine.time().await.is_ok_and(|now| silence.lasts_a_lease(now, lease))
-                {
-                    return;
-                }
+                // It may have written more before the lock. Found only in the end, that would begin the silence anew.
+                let after = silence.after.next();
+                let looked_at = tokio::select! {
+                    biased;
+                    now = self.time_after_finding(after, lease) => now,
+                    () = self.silent_for_a_lease(silence, lease) => return,
+                };
+                *silence = Silence { after, length: Duration::ZERO, looked_at };
             }
         };
         tokio::select! {
@@ -228,9 +231,34 @@ impl Opening {
         self.newest(system, known).await
     }
 
-    async fn can_read(&self, key: &[u8]) -> bool {
-        let Ok(snapshot) = self.snapshot().await else { return false };
-        snapshot.get(key).await.is_ok()
+    /// Counts the time in which the slot that it began with can be read.
+    async fn silent_for_a_lease(&self, silence: &mut Silence, lease: LeaderLease) {
+        let clock = &self.world.clock;
+        while !(self.system_record(silence.after).await.is_ok()
+            && self.world.engine.time().await.is_ok_and(|now| silence.lasts_a_lease(now, lease)))
+        {
+            clock.sleep_until(clock.now() + lease.look()).await;
+        }
+    }
+
+    /// The engine's time, once this slot was found written by the leader that is known. Another one may have a longer lease.
+    async fn time_after_finding(&self, slot: Slot, lease: LeaderLease) -> Duration {
+        let clock = &self.world.clock;
+        loop {
+            if let Ok(Some(record)) = self.system_record(slot).await
+                && record.epoch.0 == self.role.term()
+                && let Ok(now) = self.world.engine.time().await
+            {
+                return now;
+            }
+            clock.sleep_until(clock.now() + lease.look()).await;
+        }
+    }
+
+    async fn system_record(&self, slot: Slot) -> Result<Option<LogRecord>, ReadFailure> {
+        let key = self.settings.space.log_key(PartitionId::SYSTEM, slot);
+        let value = self.snapshot().await?.get(&key).await?;
+        Ok(value.map(|value| self.settings.space.decode_log(&key, &value)).transpose()?)
     }
 
     /// Tells this process who leads, if that is news: who has written this slot of the system partition.

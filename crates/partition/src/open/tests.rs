@@ -203,6 +203,34 @@ async fn a_leader_that_died_within_a_heartbeat_is_replaced_after_a_lease_as_any_
     assert_eq!(engine.within(LEASE.beat(), &mut leading).await, Some(Ok(())));
 }
 
+#[tokio::test]
+async fn so_is_one_whose_last_records_nobody_had_seen_and_no_earlier() {
+    let (engine, [dead, _store], candidate) = beside_a_dead_leader().await;
+    let mut leading = pin!(candidate.lead());
+    assert_eq!(engine.within(2 * LEASE.beat(), &mut leading).await, None);
+    for id in 1..20 {
+        dead.system.grant(LeaseId(id), LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    }
+    engine.is_locked.send_replace(true);
+    assert_eq!(engine.within(LEASE.length, &mut leading).await, None);
+    assert_eq!(engine.within(LEASE.beat(), &mut leading).await, Some(Ok(())));
+}
+
+#[tokio::test]
+async fn the_longer_lease_of_a_leader_that_came_while_a_look_was_held_up_is_waited_for() {
+    let (engine, _stores, candidate) = beside_a_dead_leader().await;
+    let mut leading = pin!(candidate.lead());
+    assert_eq!(engine.within(LEASE.beat(), &mut leading).await, None);
+    let (longer, way) =
+        (LeaderLease { length: 3 * LEASE.length }, Arc::new(FaultEngine::new(engine.clone())));
+    let world = World { engine: way.clone(), ..engine.world(3) };
+    let opening = Store::open(world, Settings { leader_lease: Some(longer), ..leased() });
+    let _next = engine.within(2 * longer.length, opening).await.unwrap().unwrap();
+    let _heartbeat = way.hold_next_commit();
+    engine.is_locked.send_replace(true);
+    assert_eq!(engine.within(longer.length, &mut leading).await, None);
+}
+
 #[test]
 fn without_the_silence_a_living_leader_is_replaced() {
     let test = "open::tests::a_leader_that_died_within_a_heartbeat_is_replaced_after_a_lease_as_any_other";

@@ -764,3 +764,18 @@ async fn what_an_owner_has_written_and_not_told_is_found_in_its_log() {
     }
     assert_eq!((leader.keys.key_count(), leader.keys.published().get()), (1, 2));
 }
+
+#[tokio::test]
+async fn writers_hear_when_a_partition_has_no_owner_and_again_when_the_leader_can_write_it() {
+    with_lent(async |lent| {
+        let (assignments, takeover) = (lent.leader.0.assignments(), lent.leader.1.hold_next_commit());
+        assert!(assignments.assign(0, None));
+        takeover.reached().await;
+        let mut owners = assignments.owners();
+        assert_eq!(owners.borrow_and_update()[0], None);
+        takeover.release();
+        settle().await;
+        assert!(assignments.is_here(0) && owners.has_changed().unwrap());
+    })
+    .await;
+}

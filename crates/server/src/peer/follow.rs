@@ -183,7 +183,7 @@ impl Following {
                 link.changed().await;
                 continue;
             };
-            let (term, asked_at) = (connection.peer.term, self.clock.now());
+            let (id, term, asked_at) = (connection.id, connection.peer.term, self.clock.now());
             // Not both: the leader sends to whoever names a few itself, for as long as that stream lasts.
             let late_alone = late.iter().filter(|_| in_vain.is_empty());
             let avoided: Vec<String> = in_vain.iter().chain(late_alone).cloned().collect();
@@ -207,12 +207,12 @@ impl Following {
                 End::NotBegun(reason) => {
                     debug!(reason, "the leader's stream cannot be followed");
                     if may_have_given_up {
-                        self.look_for_another(term).await;
+                        self.look_for_another(term, id).await;
                     }
                 }
                 End::Broken(reason) => {
                     info!(reason, "the leader's stream is not followed any more");
-                    self.look_for_another(term).await;
+                    self.look_for_another(term, id).await;
                 }
                 End::NotPassedOn(member, reason) => {
                     info!(member, reason, "a member passes on nothing: the leader is asked for another one");
@@ -386,14 +386,22 @@ impl Following {
     }
 
     /// The leader of `term` may have given up: whoever sees it first leads next, so the log is looked at more often for a while.
-    async fn look_for_another(&self, term: u64) {
-        let mut leader = self.store.leader();
+    /// Unless there is a connection after the `broken` one: who stops takes none.
+    async fn look_for_another(&self, term: u64, broken: u64) {
+        let (mut leader, mut link) = (self.store.leader(), self.link.clone());
+        let mut connected_anew = pin!(async {
+            while link.connection().is_none_or(|now| now.id == broken) {
+                link.changed().await;
+            }
+        });
         let is_later = |leader: &Option<Leader>| leader.as_ref().is_some_and(|leader| leader.epoch.0 > term);
         let turn = self.rank.load(Ordering::Relaxed).min(LOOK_TURNS_MAX);
         for pause in std::iter::once(LOOK_TURN * turn).chain((1..LOOKS_MAX).map(|_| LOOK_PAUSE)) {
             tokio::select! {
                 biased;
                 _ = leader.wait_for(is_later) => return,
+                // It may be with another process at that address.
+                () = &mut connected_anew => return self.store.look_now(),
                 () = self.clock.sleep_until(self.clock.now() + pause) => self.store.look_now(),
             }
         }

@@ -59,6 +59,13 @@ impl MemberLink {
         self.link.connection()
     }
 
+    /// The connection, or why the first try has made none: for who has somebody else to turn to.
+    pub(super) async fn first_try(&self) -> Result<Connection, String> {
+        let mut link = self.link.clone();
+        link.changed().await;
+        link.connection().ok_or_else(|| link.trouble())
+    }
+
     /// The connection, once there is one.
     pub(super) async fn connected(&self) -> Connection {
         let mut link = self.link.clone();

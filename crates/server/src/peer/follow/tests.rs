@@ -150,6 +150,15 @@ impl Follows {
     }
 
     async fn loaded_from(memory: Arc<MemoryEngine>, published: Revision) -> Follows {
+        Follows::sent_to(memory, published, |members| members).await
+    }
+
+    /// The leader sends it to what `named` makes of the members.
+    async fn sent_to(
+        memory: Arc<MemoryEngine>,
+        published: Revision,
+        named: fn(Vec<Member>) -> Vec<Member>,
+    ) -> Follows {
         let (clock, supervisor) = (ManualClock::default(), Supervisor::new(Shutdown::new()));
         let (sender, asked) = mpsc::unbounded_channel();
         let breaks = Shutdown::new();
@@ -161,7 +170,7 @@ impl Follows {
         for name in MEMBERS {
             members.push(source(name, Vec::new()).serve(&supervisor).await);
         }
-        let leader = source("leader", members).serve(&supervisor).await;
+        let leader = source("leader", named(members)).serve(&supervisor).await;
 
         let shared_clock: Arc<dyn Clock> = Arc::new(clock.clone());
         let settings = LinkSettings {
@@ -427,4 +436,30 @@ fn a_connection_that_ends_does_not_say_that_this_process_is_too_slow() {
     assert!(says_too_slow(&status));
     status.set_source(Arc::new(std::io::Error::other("too_many_data_frames")));
     assert!(!says_too_slow(&status));
+}
+
+#[tokio::test]
+async fn who_is_sent_to_a_member_that_has_gone_asks_again_at_once() {
+    let gone = |_| vec![member("gone", vec!["http://127.0.0.1:1".to_owned()])];
+    let mut all = Follows::sent_to(Arc::new(MemoryEngine::new()), Revision::FIRST, gone).await;
+    let asks_again = async {
+        all.asked.recv().await;
+        all.clock.advance(AGAIN_AFTER_MIN);
+        // A backstop.
+        tokio::time::timeout(Duration::from_secs(60), all.asked.recv()).await.unwrap()
+    };
+    tokio::select! {
+        lost = all.following.follow() => panic!("{lost}"),
+        asked = asks_again => assert_eq!(asked, Some(("leader", vec!["gone".to_owned()]))),
+    }
+}
+
+#[tokio::test]
+async fn nobody_is_looked_for_in_the_place_of_a_leader_that_takes_a_new_connection() {
+    let Follows { following, _leader, .. } = Follows::new(Revision::FIRST).await;
+    let mut link = following.link.clone();
+    link.changed().await;
+    let id = link.connection().unwrap().id;
+    let is_over = |broken| following.look_for_another(1, broken).now_or_never().is_some();
+    assert_eq!([id, id - 1].map(is_over), [false, true]);
 }

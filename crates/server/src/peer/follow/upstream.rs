@@ -93,7 +93,7 @@ impl Following {
 
     async fn ask_member(&self, member: &Member, in_vain: &[String]) -> Result<Upstream, String> {
         let link = MemberLink::to(member, &self.settings, &self.drained);
-        let connection = link.connected().await;
+        let connection = link.first_try().await?;
         self.ask(connection, Some((member.name.clone(), link)), in_vain).await
     }
 
