@@ -287,9 +287,9 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
     let channel = members[0].connect().await;
     let mut timestamps = Vec::new();
     for key in KEYS {
-        // Heartbeats, and looks for them, come between some of the writes: the median tells what a write needs.
+        // Heartbeats, and looks at them and at PD's clock, come between the writes, on a slow machine between most. They only add.
         let mut costs = Vec::new();
-        for _ in 0..20 {
+        for _ in 0..40 {
             cluster.admin("/clear");
             put(&channel, key, "x").await.unwrap();
             let mut calls: BTreeMap<String, u64> = serde_json::from_str(&cluster.admin("/counts")).unwrap();
@@ -297,12 +297,11 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
             calls.remove("BatchCommandsDone");
             costs.push((calls.values().sum::<u64>(), calls));
         }
-        costs.sort();
-        let (_, mut median) = costs.swap_remove(costs.len() / 2);
-        timestamps.extend(median.remove("Tso"));
+        let (_, mut least) = costs.into_iter().min().unwrap();
+        timestamps.extend(least.remove("Tso"));
         // All of its records lie in one region.
         let expected = [("KvPrewrite", 1), ("KvCommit", 1), ("BatchCommands", 2)];
-        assert_eq!(median, expected.map(|(call, count)| (call.to_owned(), count)).into(), "{key}");
+        assert_eq!(least, expected.map(|(call, count)| (call.to_owned(), count)).into(), "{key}");
     }
     timestamps.sort_unstable();
     assert_eq!(timestamps, [2, 2, 3, 3, 3, 3], "for another owner the leader looks at its lease");
