@@ -13,7 +13,7 @@ mod proxy;
 use base::{PlantedBug, is_found_by};
 use clients::{connect, events_until, get, pause, put, try_get, wanting_a_leader, watch_range};
 use cluster::Cluster;
-use members::{Member, PATIENT, members, members_with};
+use members::{Member, PATIENT, STEADY, members, members_with};
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -56,7 +56,7 @@ fn without_r27_it_happens_twice() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_reaches_only_tikv_follows_all_logs_and_says_of_nothing_that_it_is_the_newest() {
     let cluster = Cluster::start();
-    let flags = ["--initial-partition-splits=b,c", "--partition-owners=leader"];
+    let flags = ["--initial-partition-splits=b,c", "--partition-owners=leader", STEADY];
     let (leader, network) = start_behind_proxy_with(&cluster, "a", &flags).await;
     let cut_off = Member::start(&cluster, "b");
     cut_off.ready().await;
@@ -84,7 +84,7 @@ async fn a_server_that_reaches_only_tikv_follows_all_logs_and_says_of_nothing_th
 async fn a_leader_that_cannot_see_that_it_was_replaced_confirms_no_revision_to_others() {
     let cluster = Cluster::with_faults();
     let region = cluster.region_of_all();
-    let [blind] = members(&cluster.second_entrance(), ["a"]).await;
+    let [blind] = members_with(&cluster.second_entrance(), ["a"], &[STEADY]).await;
     let other = Member::start(&cluster, "b");
     other.ready().await;
     let question = ConfirmRequest { cluster_id: blind.status().await.header.unwrap().cluster_id };
@@ -102,7 +102,7 @@ async fn a_leader_that_cannot_see_that_it_was_replaced_confirms_no_revision_to_o
 async fn a_leader_that_cannot_see_that_it_was_replaced_ends_the_watches_that_ask_for_a_leader() {
     let cluster = Cluster::with_faults();
     let region = cluster.region_of_all();
-    let [blind] = members(&cluster.second_entrance(), ["a"]).await;
+    let [blind] = members_with(&cluster.second_entrance(), ["a"], &[STEADY]).await;
     let other = Member::start(&cluster, "b");
     other.ready().await;
     let mut client = WatchClient::new(blind.connect().await);
@@ -166,11 +166,11 @@ async fn no_lease_is_kept_alive_through_a_leader_that_cannot_see_that_it_was_rep
 async fn who_does_not_reach_the_leases_leaves_the_lead_to_one_that_does() {
     let cluster = Cluster::with_faults();
     let region = cluster.region_of_leases();
-    let [mut leader] = members(&cluster, ["a"]).await;
+    let [mut leader] = members_with(&cluster, ["a"], &[STEADY]).await;
     // By its name it is the first one to try.
     let cut_off = Member::start(&cluster.second_entrance(), "b");
     cut_off.ready().await;
-    let other = Member::start(&cluster, "c");
+    let other = Member::start_with(&cluster, "c", &[STEADY]);
     other.ready().await;
     let term = leader.status().await.raft_term;
     cluster.admin(&format!("/cut?region={region}"));

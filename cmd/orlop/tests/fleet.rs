@@ -260,7 +260,8 @@ async fn a_watch_goes_on_over_the_death_of_the_leader_and_misses_nothing() {
     // What was on its way to the leader may have happened or not.
     let unknown = |error: &Status| error.code() == Code::Unavailable;
     let writer = tokio::task::spawn(write_on(to_second.clone(), "k".to_owned(), stop.clone(), unknown));
-    let mut seen = events_until(&mut watch_here, |value| value == "30").await;
+    let mut seen =
+        events_until(&mut watch_here, |value| value.parse().is_ok_and(|number: u32| number >= 30)).await;
     leader.program.signal(Signal::KILL);
     let killed = SystemClock.now();
     leader.program.end();
@@ -396,8 +397,9 @@ async fn a_rolling_restart_fails_no_request_but_those_of_the_one_that_goes() {
                 (reads, longest)
             })
         };
-        let some = format!("{going}-{}", others[0]);
-        events_until(&mut watch(&channel, &some, start).await, |value| value == "10").await;
+        for key in [0, 1, 2].map(|through| format!("{going}-{through}")) {
+            events_until(&mut watch(&channel, &key, start).await, |value| value == "10").await;
+        }
         members[going].program.signal(Signal::TERM);
         let asked = SystemClock.now();
         if led {

@@ -30,7 +30,7 @@ use futures_util::future::try_join_all;
 use http_body_util::StreamBody;
 use hyper::Request;
 use hyper::body::Frame;
-use members::{Member, PATIENT, members_with};
+use members::{Member, PATIENT, STEADY, members_with};
 use older::{Known, Older};
 use program::{failed, output};
 use proto::codec::framed;
@@ -571,7 +571,7 @@ async fn who_does_not_reach_an_owner_writes_there_through_the_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn whom_the_leader_does_not_reach_owns_nothing() {
     let cluster = Cluster::start();
-    let (leader, owner, proxy) = leader_and_owner_behind_proxy(&cluster, &[SPLITS]).await;
+    let (leader, owner, proxy) = leader_and_owner_behind_proxy(&cluster, &[SPLITS, STEADY]).await;
     // What it says itself still arrives.
     proxy.cut();
     owns(&[&leader, &owner], &[6, 0]).await;
@@ -601,7 +601,7 @@ async fn no_partition_is_moved_to_whom_the_leader_does_not_reach() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_wants_a_leader_ends_where_none_is_reached() {
     let cluster = Cluster::start();
-    let (_leader, proxy) = start_behind_proxy(&cluster, "a").await;
+    let (_leader, proxy) = start_behind_proxy_with(&cluster, "a", &[SPLITS, STEADY]).await;
     let cut_off = Member::start_with(&cluster, "b", &[SPLITS]);
     cut_off.ready().await;
     let channel = cut_off.connect().await;

@@ -68,6 +68,7 @@ async fn a_store_is_split_while_it_is_written_and_is_the_same_after_a_crash() {
         // Both sides are written before the next one.
         written_again(&channel, &["/a", key]).await;
     }
+    written_again(&channel, &KEYS.repeat(3)).await;
     stop.store(true, Ordering::SeqCst);
     let written = futures_util::future::join_all(tasks).await;
     check(&channel, first, written.into_iter().map(Result::unwrap).collect()).await;
@@ -282,10 +283,7 @@ mod fleet {
             let again = partition(&members[1].address, &["split", key]);
             assert_eq!(again.status.success(), !begins, "{key}: {}", text(&again.stderr));
         }
-        let before = get(&channel, "/f").await;
-        while get(&channel, "/f").await == before {
-            pause().await;
-        }
+        written_again(&channel, &KEYS.repeat(3)).await;
         stop.store(true, Ordering::SeqCst);
         let written = futures_util::future::join_all(tasks).await;
         check(&channel, first, written.into_iter().map(Result::unwrap).collect()).await;

@@ -12,7 +12,7 @@ mod program;
 use base::{Clock, SystemClock};
 use clients::{events_until, get, pause, put, try_get, watch};
 use cluster::Cluster;
-use members::{Member, members_with};
+use members::{Member, STEADY, members_with};
 use rustix::process::Signal;
 
 /// How many follow one server, before it sends the next one to one of them.
@@ -57,13 +57,13 @@ async fn the_leader_tells_a_few_who_tell_the_others_whoever_of_them_goes() {
     let cluster = Cluster::start();
     let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
     // So many servers do not get their turn in time on every machine.
-    let mut live = Vec::from(members_with(&cluster, names, &["--leader-lease=8s"]).await);
+    let mut live = Vec::from(members_with(&cluster, names, &[STEADY]).await);
     let followed = all_follow(&live).await;
     assert_eq!(followed[0], FED_MAX, "the leader's share does not grow with the fleet: {followed:?}");
     all_hear(&live, "1").await;
 
     // One that others hear from dies.
-    let passes_on = live.iter().skip(1).position(|member| followers(member) > 0).unwrap() + 1;
+    let passes_on = all_follow(&live).await[1..].iter().position(|followers| *followers > 0).unwrap() + 1;
     let dead = live.remove(passes_on);
     dead.program.signal(Signal::KILL);
     dead.program.end();
@@ -71,7 +71,7 @@ async fn the_leader_tells_a_few_who_tell_the_others_whoever_of_them_goes() {
     assert!(all_follow(&live).await[0] <= FED_MAX, "the next one took its place");
 
     // One falls asleep: those who hear from it notice by themselves.
-    let passes_on = live.iter().skip(1).position(|member| followers(member) > 0).unwrap() + 1;
+    let passes_on = all_follow(&live).await[1..].iter().position(|followers| *followers > 0).unwrap() + 1;
     let asleep = live.remove(passes_on);
     asleep.program.signal(Signal::STOP);
     all_hear(&live, "3").await;

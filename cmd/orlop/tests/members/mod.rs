@@ -13,6 +13,8 @@ use crate::program::Program;
 
 /// Nobody is taken for dead because the machine is slow: for tests in which no request may fail, or no server lose its part.
 pub const PATIENT: &str = "--leader-lease=20s";
+/// Nor where a test waits for a lease to run out, unless the machine stands still for six seconds.
+pub const STEADY: &str = "--leader-lease=8s";
 
 /// A server of a store.
 pub struct Member {
