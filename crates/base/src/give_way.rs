@@ -1,4 +1,4 @@
-//! Lets threads that wait for this one's core have it, in the middle of a list or another large read (`docs/adr/0036-lists-give-way.md`).
+//! Lets threads that wait for this one's core have it, in the middle of a list or other bulk work (`docs/adr/0036-lists-give-way.md`).
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -6,6 +6,7 @@ mod draft;
 
 use std::io;
 
+use base::give_way;
 use bytes::Bytes;
 
 use crate::format::{
@@ -24,6 +25,8 @@ const BLOCK_HEADER_LEN: usize = 8;
 const BLOCK_BYTES: usize = 64 << 10;
 /// The largest block that is believed: one entry may be larger than a block by its key.
 const BLOCK_BYTES_MAX: usize = (1 << 30) + BLOCK_BYTES;
+/// Less than a millisecond's worth. A hint takes tens of them, and a write that is woken on its core would wait for that (ADR 0036).
+const COMPARISONS_PER_TURN: u64 = 1 << 14;
 /// How the name begins under which a hint is written before it is complete.
 pub(crate) const HINT_PREFIX: &str = "hint-";
 
@@ -112,13 +115,10 @@ impl Items {
 pub(crate) struct Gather(Items);
 
 impl Gather {
-    /// None yet, with room for a little more than `others`: to grow step by step takes twice the fresh pages.
-    fn like(Gather(others): &Gather) -> Gather {
-        let room = |len: usize| len + len / 8;
-        Gather(Items {
-            bytes: Vec::with_capacity(room(others.bytes.len())),
-            packed: Vec::with_capacity(room(others.packed.len())),
-        })
+    /// None yet, with room for records that fill so many [bytes](Gather::bytes), whatever the length of their keys.
+    fn with_room(bytes: usize) -> Gather {
+        let packed = Vec::with_capacity(bytes / size_of::<Packed>());
+        Gather(Items { bytes: Vec::with_capacity(bytes), packed })
     }
 
     /// The memory that they fill.
@@ -153,8 +153,13 @@ impl Gather {
     /// The newest record of each key, sorted.
     pub(crate) fn finish(self) -> Items {
         let Items { bytes, mut packed } = self.0;
+        let mut comparisons = 0_u64;
         // The newest first among equals, which are then dropped.
         packed.sort_unstable_by(|one, other| {
+            comparisons += 1;
+            if comparisons.is_multiple_of(COMPARISONS_PER_TURN) {
+                give_way();
+            }
             let newer = (other.seq, other.position).cmp(&(one.seq, one.position));
             one.key(&bytes).cmp(other.key(&bytes)).then(newer)
         });
@@ -209,9 +214,14 @@ pub(crate) struct Summary {
 pub(crate) fn read_segment(file: &dyn File) -> Result<Drafted, WalkError> {
     let header = read_header(file)?;
     let mut walker = Walker::new(file, header).map_err(WalkError::Io)?;
-    let mut records = Gather::default();
+    let mut records = draft::room_for(file.len().map_err(WalkError::Io)?);
+    let mut given_way_at = 0;
     while let Some(frame) = walker.next_of_sealed()? {
         records.add(&frame)?;
+        if walker.at >= given_way_at + BLOCK_BYTES as u64 {
+            given_way_at = walker.at;
+            give_way();
+        }
     }
     Ok(Drafted { summary: Summary { header, end: walker.at, last_seq: walker.seq - 1 }, records })
 }
@@ -251,6 +261,7 @@ fn write_to(file: &dyn File, summary: &Summary, Items { bytes, packed }: &Items)
         if block.len() >= BLOCK_BYTES {
             at = write_block(file, at, &mut block)?;
             key = &[];
+            give_way();
         }
     }
     if block.len() > BLOCK_HEADER_LEN {

@@ -290,7 +290,7 @@ impl Log {
         self.zeros = Zeros::new();
         self.next_seq += 1;
         self.settled_seq = self.next_seq;
-        Ok(self.draft.roll(sealed))
+        Ok(self.draft.roll(sealed, self.segment_bytes))
     }
 
     fn describe(&self, operation: &str, error: &io::Error) -> String {

@@ -1,11 +1,12 @@
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{Key, KeyRange, LeaseId};
 
 /// Which keys hang on which lease. Derived from the index; only keys with a lease are here.
 #[derive(Debug, Default)]
 pub(crate) struct Attachments {
-    keys: HashMap<LeaseId, BTreeSet<Key>>,
+    /// No hash table: that grows all at once, while every read and write waits.
+    keys: BTreeMap<LeaseId, BTreeSet<Key>>,
 }
 
 impl Attachments {

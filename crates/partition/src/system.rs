@@ -4,7 +4,7 @@ mod heartbeat;
 mod sequencer;
 mod trail;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use layout::log::SystemChange;
@@ -47,7 +47,7 @@ pub(crate) struct SystemState {
 pub(crate) struct Tables {
     /// This process leads: what it knows is not somebody else's to tell.
     is_own: bool,
-    pub(crate) leases: HashMap<LeaseId, LeaseRecord>,
+    pub(crate) leases: BTreeMap<LeaseId, LeaseRecord>,
     pub(crate) alarms: BTreeSet<Alarm>,
 }
 
@@ -129,10 +129,7 @@ pub struct System {
 impl System {
     /// Every lease that there is, in the order of ids.
     pub fn leases(&self) -> Vec<(LeaseId, LeaseRecord)> {
-        let tables = self.state.tables.read();
-        let mut leases: Vec<_> = tables.leases.iter().map(|(&lease, &record)| (lease, record)).collect();
-        leases.sort_unstable_by_key(|(lease, _)| *lease);
-        leases
+        self.state.tables.read().leases.iter().map(|(&lease, &record)| (lease, record)).collect()
     }
 
     /// The lease with this id.

@@ -7,6 +7,11 @@ use crate::walk::Frame;
 /// A draft of more is given up. A segment of 32 MiB needs 9 MiB for objects of 512 B, and less than one for those of 10 KiB.
 const DRAFT_BYTES_MAX: usize = 12 << 20;
 
+/// Room for the records of a segment. To grow would copy megabytes to fresh pages, for some 20 ms, while all writes wait.
+pub(super) fn room_for(segment_bytes: u64) -> Gather {
+    Gather::with_room(segment_bytes.min(DRAFT_BYTES_MAX as u64) as usize)
+}
+
 /// The records of the active segment, while all of them are known.
 pub(crate) struct Draft(Option<Gather>);
 
@@ -47,9 +52,8 @@ impl Draft {
     }
 
     /// The segment is complete and durable. From now on this is the draft of the next one.
-    pub(crate) fn roll(&mut self, summary: Summary) -> Source {
-        let next = self.0.as_ref().map(Gather::like).unwrap_or_default();
-        match self.0.replace(next) {
+    pub(crate) fn roll(&mut self, summary: Summary, segment_bytes: u64) -> Source {
+        match self.0.replace(room_for(segment_bytes)) {
             Some(records) => Source::Draft(Drafted { summary, records }),
             None => Source::File(summary.header.segment),
         }

@@ -3,7 +3,6 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::CHANGES_KEPT;
 use crate::index::Entry;
 
 /// A key, and what its record was in a snapshot if it was changed since.
@@ -17,8 +16,8 @@ pub(super) type Older<'a> = (&'a Bytes, Option<&'a Option<Entry>>);
 pub(crate) struct Undo {
     /// Per key, in order: the batch that changed it, and what the record was before.
     versions: BTreeMap<Bytes, VecDeque<(u64, Option<Entry>)>>,
-    /// All of them in the order of the batches.
-    order: VecDeque<(u64, Bytes)>,
+    /// The keys of each batch. Not in one queue: all writes would wait whenever that is copied, to grow.
+    batches: BTreeMap<u64, Vec<Bytes>>,
 }
 
 impl Undo {
@@ -32,7 +31,7 @@ impl Undo {
             return;
         }
         versions.push_back((seq, old));
-        self.order.push_back((seq, key));
+        self.batches.entry(seq).or_default().push(key);
     }
 
     /// What the record of `key` was in the snapshot `at`, if it was changed since.
@@ -46,11 +45,13 @@ impl Undo {
     /// Forgets up to `steps` versions that were replaced up to the batch `horizon`. Whether some are left.
     pub(crate) fn forget(&mut self, horizon: u64, steps: usize) -> bool {
         for _ in 0..steps {
-            match self.order.front() {
-                Some((seq, _)) if *seq <= horizon => {}
-                _ => break,
+            let Some(mut batch) = self.batches.first_entry().filter(|batch| *batch.key() <= horizon) else {
+                break;
+            };
+            let key = batch.get_mut().pop().expect("a batch goes with its last key");
+            if batch.get().is_empty() {
+                batch.remove();
             }
-            let Some((_, key)) = self.order.pop_front() else { break };
             if let Some(versions) = self.versions.get_mut(&key) {
                 versions.pop_front();
                 if versions.is_empty() {
@@ -58,15 +59,12 @@ impl Undo {
                 }
             }
         }
-        if self.order.is_empty() {
-            self.order.shrink_to(CHANGES_KEPT);
-        }
-        self.order.front().is_some_and(|(seq, _)| *seq <= horizon)
+        self.batches.first_key_value().is_some_and(|(seq, _)| *seq <= horizon)
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.order.len()
+        self.batches.values().map(Vec::len).sum()
     }
 
     /// The keys of the span of which versions are kept, lowest first, and what they were in the snapshot `at` if they were
@@ -90,13 +88,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_memory_of_a_batch_that_was_far_larger_than_others_is_given_back() {
+    fn versions_are_forgotten_in_steps_up_to_the_horizon_and_nothing_stays() {
         let mut undo = Undo::default();
-        let changes = 10 * CHANGES_KEPT;
-        for number in 0..changes {
-            undo.push(1, number.to_string().into(), None, None);
+        for (seq, key) in [(1, "a"), (1, "b"), (2, "a")] {
+            undo.push(seq, key.into(), None, None);
         }
-        assert!(!undo.forget(1, changes));
-        assert!(undo.order.capacity() <= 2 * CHANGES_KEPT, "{}", undo.order.capacity());
+        assert!(undo.forget(1, 1) && !undo.forget(1, 9));
+        assert!(undo.before(b"a", 1).is_some() && undo.before(b"b", 0).is_none());
+        assert!(!undo.forget(2, 1));
+        assert!(undo.batches.is_empty() && undo.versions.is_empty());
     }
 }

@@ -21,7 +21,9 @@ pub(super) struct OlderVersions {
 
 impl OlderVersions {
     pub(super) fn new(floor: Revision, bytes_max: usize) -> OlderVersions {
-        OlderVersions { changes: VecDeque::new(), bytes: 0, bytes_max, floor }
+        // Else it would be copied as it grows, while every read and write waits.
+        let changes = VecDeque::with_capacity(bytes_max / VERSION_BYTES + 1);
+        OlderVersions { changes, bytes: 0, bytes_max, floor }
     }
 
     /// The index tells every state from this revision on.
