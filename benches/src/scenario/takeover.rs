@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest};
 
 use super::Stage;
 use super::objects::{Objects, fill};
-use crate::connection::{Error, Link};
+use crate::connection::{Connection, Endpoint, Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::PODS;
 
@@ -21,15 +21,21 @@ pub(super) struct Going {
     is_killed: bool,
     /// Whether clients ask for leases instead: then the leader often dies within a record of the log that the others look at.
     grants: bool,
+    /// Whether one of its own clients stands still within a read.
+    has_slow_client: bool,
 }
 
+const PLANNED: Going = Going { place: 0, is_killed: false, grants: false, has_slow_client: false };
+const KILLED: Going = Going { is_killed: true, ..PLANNED };
+
 /// Each is a scenario of its own: it leaves a fleet with one server less.
-pub(super) const ROWS: [(&str, Going); 5] = [
-    ("takeover/planned", Going { place: 0, is_killed: false, grants: false }),
-    ("takeover/killed", Going { place: 0, is_killed: true, grants: false }),
-    ("takeover/granting-killed", Going { place: 0, is_killed: true, grants: true }),
-    ("takeover/owner-planned", Going { place: 1, is_killed: false, grants: false }),
-    ("takeover/owner-killed", Going { place: 1, is_killed: true, grants: false }),
+pub(super) const ROWS: [(&str, Going); 6] = [
+    ("takeover/planned", PLANNED),
+    ("takeover/killed", KILLED),
+    ("takeover/slow-client-planned", Going { has_slow_client: true, ..PLANNED }),
+    ("takeover/granting-killed", Going { grants: true, ..KILLED }),
+    ("takeover/owner-planned", Going { place: 1, ..PLANNED }),
+    ("takeover/owner-killed", Going { place: 1, ..KILLED }),
 ];
 
 /// A steady load that the machine carries without effort, so that what takes long is the takeover.
@@ -53,7 +59,8 @@ pub(super) async fn play(
     // The next leader has them in memory already: that has to show.
     let objects = fill(stage, PODS, stage.scale.cold_keys, value_bytes).await?;
     let mut others = stage.running.endpoints.clone();
-    others.remove(going.place);
+    let goes = others.remove(going.place);
+    let _read = if going.has_slow_client { Some(half_a_read(&goes).await?) } else { None };
     let link = Rc::new(Link::open(&others, stage.connections).await?);
     let pace = Pace { clients: CLIENTS, time: stage.scale.phase, rate: Some(CREATES_PER_SEC) };
     let failed = Rc::new(Cell::new(0_u32));
@@ -67,6 +74,12 @@ pub(super) async fn play(
     stage.extra(row, "longest wait s", longest.as_secs_f64());
     stage.extra(row, "requests that failed", failed.get().into());
     Ok(())
+}
+
+/// A call whose message never comes.
+async fn half_a_read(server: &Endpoint) -> Result<Stream, Error> {
+    let connection = Connection::open(server).await?;
+    Ok(connection.begin::<RangeRequest>(&connection.path("etcdserverpb.KV/Range")?, None).await?)
 }
 
 /// Clients that create objects or leases, and each time another one until they have an answer.

@@ -120,6 +120,7 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
             signal = signals.next() => {
                 info!(signal = signal.name(), "asked to stop");
                 *asked_at = Some(world.clock.now());
+                drop(sockets);
                 // Why it had to stop is in the log, and nothing is left to come back from.
                 let _ = drain(draining, &mut signals).await;
                 return Ok(());

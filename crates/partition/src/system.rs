@@ -11,7 +11,7 @@ use layout::log::SystemChange;
 use layout::system::{Alarm, LeaseRecord};
 use model::{LeaseId, LeaseTtl, Revision};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::complaints::Complaints;
 use crate::error::SystemFailure;
@@ -41,6 +41,8 @@ pub(crate) struct SystemState {
     /// Tells reclaiming that the compacted revision has moved.
     pub(crate) compactions: watch::Sender<Option<Revision>>,
     pub(crate) followers: Mutex<Vec<Arc<dyn SystemFollower>>>,
+    /// Tells the sequencer of [`System::give_up`].
+    given_up: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -58,6 +60,7 @@ impl SystemState {
             compacted: Compacted::new(compacted),
             compactions: watch::Sender::new(compacted),
             followers: Mutex::default(),
+            given_up: Notify::new(),
         }
     }
 
@@ -172,6 +175,12 @@ impl System {
             return Err(NotConfirmed::NoLeader("this server does not lead".to_owned()));
         }
         self.leadership.confirm().await
+    }
+
+    /// Lets another process take over without waiting for the lease, as when the last handle is dropped. Changes that were asked for
+    /// are made before; later ones are refused, and nothing is confirmed any more. Serializable views can still be had.
+    pub fn give_up(&self) {
+        self.state.given_up.notify_one();
     }
 
     /// For how long this process leads after each of its records; `None` where it has the engine for itself.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use base::{BeginOnDrop, Clock, Random, Shutdown, Supervisor};
 use engine::{Engine, ReadError};
 use futures_util::future::OptionFuture;
-use model::Revision;
-use partition::Store;
+use model::{ReadRevision, Revision};
+use partition::{ReadFailure, Store, View};
 use proto::etcdserverpb::ResponseHeader;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Extensions, Status};
@@ -15,6 +15,7 @@ use crate::clients::{Caller, Turns};
 use crate::config::Config;
 use crate::convert::to_proto::Identity;
 use crate::error::EtcdError;
+use crate::hand_over::HandOver;
 use crate::leases::Leases;
 use crate::metrics::Metrics;
 use crate::observe::HotPrefixes;
@@ -50,6 +51,7 @@ pub(crate) struct Backend {
     /// And for each check.
     pub(crate) checks: Arc<Semaphore>,
     pub(crate) defragmentations: Defragmentations,
+    pub(crate) hand_over: HandOver,
     /// Given when the server stops serving, before connections are drained.
     pub(crate) stopping: Shutdown,
     /// Every call holds the backend: what has to go on until the last one is answered hears of it when this is dropped.
@@ -118,6 +120,17 @@ impl Backend {
     /// Fails unless this server still leads: what one that was replaced knows is of the past.
     pub(crate) async fn confirm(&self) -> Result<(), Status> {
         self.store.system.confirm().await.map_err(|error| crate::failure::read(error.into()))
+    }
+
+    /// A view for a call with one request. Unless it is `serializable` it has all that was acknowledged before the call began.
+    pub(crate) async fn view(&self, at: ReadRevision, serializable: bool) -> Result<View, ReadFailure> {
+        if !serializable {
+            match self.store.keys.view(at).await {
+                Err(ReadFailure::Unavailable(_)) if self.hand_over.is_confirmed() => {}
+                view => return view,
+            }
+        }
+        self.store.keys.serializable_view(at).await
     }
 
     /// Runs a change until it is done or the request has taken too long; it may still happen then.

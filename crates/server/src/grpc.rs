@@ -11,6 +11,7 @@ mod services;
 use std::future::ready;
 use std::sync::Arc;
 
+use base::Cancelled;
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use http::{HeaderMap, Request, Response, Version, header};
@@ -23,8 +24,9 @@ use tracing::{Instrument, Span};
 
 use crate::backend::Backend;
 use crate::clients::{Caller, head_bytes};
+use crate::hand_over::KeepsLead;
 use crate::metrics::Metrics;
-use crate::peer::forward::{CARRY_OUT, OWN, is_endless};
+use crate::peer::forward::{CARRY_OUT, OWN, is_endless, is_forwarded};
 use crate::peer::packed::ForMembers;
 use crate::peer::remote::MESSAGE_BYTES_MAX;
 use crate::peer::service::PeerService;
@@ -60,6 +62,21 @@ impl Grpc {
     /// Tells whoever watches the health that the server stops.
     pub(crate) async fn stop(&self) {
         self.health.set_service_status("", ServingStatus::NotServing).await;
+    }
+
+    /// Keeps the lead for a call that needs it. Fails once that is given up: the call has to be [turned away](Grpc::turn_away).
+    pub(crate) fn admit<B>(&self, request: &Request<B>) -> Result<Option<KeepsLead>, Cancelled> {
+        if self.backend.store.system.leader_lease().is_none() || !is_grpc(request) {
+            return Ok(None);
+        }
+        let lead = self.backend.hand_over.keep_lead().ok_or(Cancelled)?;
+        Ok(is_forwarded(request.uri().path()).then_some(lead))
+    }
+
+    /// HTTP/2's word for a call that was not begun. Go's gRPC sends it to another server by itself, once, if it has at most 256 KiB.
+    pub(crate) async fn turn_away(&self, request: Request<hyper::body::Incoming>) -> h2::Error {
+        self.calls.discard(request.map(Body::new)).await;
+        h2::Reason::REFUSED_STREAM.into()
     }
 
     /// Answers a call; every call has an answer.

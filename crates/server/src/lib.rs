@@ -24,6 +24,7 @@ mod files;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grpc;
+mod hand_over;
 mod http;
 mod inline;
 mod keepalive;

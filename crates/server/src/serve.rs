@@ -24,6 +24,7 @@ use tracing::{Instrument, debug, debug_span, info, warn};
 use crate::clients::{Caller, Full, Seat, Turns};
 use crate::config::Config;
 use crate::grpc::{is_direct, is_grpc};
+use crate::hand_over::KeepsLead;
 use crate::inline::{InlineCalls, InlineExecutor, own_task};
 use crate::keepalive::PingGuard;
 use crate::server::{Server, Shared};
@@ -51,6 +52,9 @@ const FIRST_WORD_TIME_MAX: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_secs(15);
 /// And for one that has nothing under way, once the server stops.
 const DRAIN_LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// For so long after its GOAWAY a leader waits for the calls that a client has sent before it heard of that: a quarter of what a
+/// hand-over may take, and many round trips in a region.
+const LATE_CALLS_TIME_MAX: Duration = Duration::from_millis(50);
 /// How long to wait after a connection could not be accepted (no file descriptors, most likely).
 const ACCEPT_RETRY_AFTER: Duration = Duration::from_millis(50);
 /// After so many failures in a row the listener counts as lost.
@@ -133,6 +137,7 @@ impl Server {
     ) -> Result<(), ServeError> {
         let clock = &self.shared.backend.clock;
         let (mut failures, mut refused) = (0, 0_u64);
+        let lead = self.shared.backend.hand_over.keep_lead();
         loop {
             let accepted = match shutdown.or(listener.socket.accept()).await {
                 Ok(accepted) => accepted,
@@ -154,8 +159,8 @@ impl Server {
                         }
                     };
                     tune(&stream);
-                    let connection =
-                        Connection { shared: self.shared.clone(), serves: listener.serves, peer, seat };
+                    let (shared, lead) = (self.shared.clone(), lead.clone());
+                    let connection = Connection { shared, serves: listener.serves, peer, seat, lead };
                     let work = connection.run(stream, listener.tls.clone(), shutdown.child(), cut.child());
                     let token = connections.token();
                     let observes = listener.serves == Serves::Observation;
@@ -192,6 +197,8 @@ struct Connection {
     peer: SocketAddr,
     /// Among the clients; members have none.
     seat: Option<Seat>,
+    /// A member keeps it to the end: it gives back what it owns.
+    lead: Option<KeepsLead>,
 }
 
 impl Connection {
@@ -208,7 +215,7 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Connection { shared, serves, peer, seat } = self;
+        let Connection { shared, serves, peer, seat, lead } = self;
         let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone());
         let builder = connection_builder(&shared.backend.config, serves, executor);
         let (clock, metrics) = (shared.backend.clock.clone(), shared.backend.metrics.clone());
@@ -219,7 +226,7 @@ impl Connection {
             if let Some(turns) = &turns_of_peer {
                 request.extensions_mut().insert(turns.clone());
             }
-            let shared = shared.clone();
+            let (admitted, shared) = (shared.grpc.admit(&request), shared.clone());
             let heard = calling.as_ref().map(|caller| {
                 request.extensions_mut().insert(caller.clone());
                 caller.hear_call()
@@ -230,7 +237,8 @@ impl Connection {
                     own_task().await;
                 }
                 drop(heard);
-                Ok::<_, Infallible>(answer(&shared, request, serves, peer).await)
+                let Ok(_lead) = admitted else { return Err(Box::pin(shared.grpc.turn_away(request)).await) };
+                Ok(answer(&shared, request, serves, peer).await)
             })
         });
         let spoke = Arc::new(AtomicBool::new(false));
@@ -267,7 +275,7 @@ impl Connection {
             }
         }
         // The time runs from before the client hears of it.
-        let first_look = clock.now() + DRAIN_LOOK_INTERVAL;
+        let said_at = clock.now();
         // Says GOAWAY: calls under way are finished, new ones go elsewhere.
         connection.as_mut().graceful_shutdown();
         tokio::select! {
@@ -275,7 +283,7 @@ impl Connection {
             biased;
             () = cut.begun() => {}
             ended = drive(connection.as_mut(), &mut calls, &mut outbox, is_busy) => ended.unwrap_or_else(failed),
-            () = until_idle(caller.as_deref(), clock.as_ref(), first_look) => {}
+            () = until_idle(caller.as_deref(), lead, clock.as_ref(), said_at) => {}
         }
     }
 }
@@ -292,10 +300,14 @@ async fn drive(
 
 /// Waits until a client has nothing under way, and had nothing a look before: the end of an answer is on its way for a moment after
 /// it counts as taken. The HTTP/2 library would wait until the client has answered the goodbye, which it may never do.
-async fn until_idle(caller: Option<&Caller>, clock: &dyn Clock, mut next_look: Duration) {
+///
+/// The `lead` does not wait so long.
+async fn until_idle(caller: Option<&Caller>, lead: Option<KeepsLead>, clock: &dyn Clock, said_at: Duration) {
     // Members answer, and finish what they have forwarded.
     let Some(caller) = caller else { return std::future::pending().await };
-    let mut was_idle = caller.is_idle();
+    let (mut was_idle, mut next_look) = (caller.is_idle(), said_at + DRAIN_LOOK_INTERVAL);
+    clock.sleep_until(said_at + LATE_CALLS_TIME_MAX).await;
+    drop(lead);
     loop {
         clock.sleep_until(next_look).await;
         let is_idle = caller.is_idle();

@@ -12,6 +12,7 @@ use crate::backend::Backend;
 use crate::clients::{Clients, Observers};
 use crate::config::Config;
 use crate::grpc::Grpc;
+use crate::hand_over::HandOver;
 use crate::http::Http;
 use crate::leases::Leases;
 use crate::metrics::{CountingFollower, Metrics};
@@ -120,6 +121,7 @@ impl Server {
             supervisor.spawn("scrub", TaskKind::Essential, scrubbing);
         }
         let backend = Arc::new(Backend {
+            hand_over: HandOver::start(store.clone(), clock.clone(), &supervisor, drained.clone()),
             store,
             engine,
             clock,

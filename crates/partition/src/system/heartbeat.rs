@@ -38,7 +38,7 @@ impl Heartbeat {
     /// Completes when a record has to be written. Cancel-safe.
     ///
     /// A process that stops keeps the lead for the transactions that it has begun, however long the engine takes for them.
-    /// For clients that only read nobody has to wait who wants to write: the lease runs out.
+    /// Whatever else keeps it from giving the lead up does so only until the lease has run out.
     pub(super) async fn due(&self) {
         self.clock.sleep_until(self.next).await;
         if self.stopping.has_begun() && !is_anybody_in(&self.room) {

@@ -60,7 +60,7 @@ impl Round {
 }
 
 impl SystemSequencer {
-    /// Runs until every sender of commands is gone, or the partition is lost.
+    /// Runs until every sender of commands is gone, or the partition is given up or lost.
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
         while let Some((mut commands, beat)) = self.next().await {
             while commands.len() < BATCH_CHANGES_MAX {
@@ -84,11 +84,16 @@ impl SystemSequencer {
                 None => std::future::pending().await,
             }
         };
-        tokio::select! {
+        let first = tokio::select! {
             biased;
-            () = due => Some((Vec::new(), true)),
-            first = self.commands.recv() => first.map(|first| (vec![first], false)),
-        }
+            () = self.state.given_up.notified() => {
+                self.commands.close();
+                self.commands.recv().await
+            }
+            () = due => return Some((Vec::new(), true)),
+            first = self.commands.recv() => first,
+        };
+        first.map(|first| (vec![first], false))
     }
 
     /// What each record names: who does not hear from this process may follow the logs so far (ADR 0039).

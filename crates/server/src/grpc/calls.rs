@@ -56,10 +56,15 @@ impl Calls {
     }
 
     async fn refuse_without_leader(&self, request: Request<Body>) -> Response<Body> {
+        self.discard(request).await;
+        Status::from(EtcdError::NoLeader).into_http()
+    }
+
+    /// What comes before a refusal: see [`discard`].
+    pub(super) async fn discard(&self, request: Request<Body>) {
         if is_direct(request.uri().path()) {
             discard(request.into_body(), self.message_bytes_max(), self.backend.clock.clone()).await;
         }
-        Status::from(EtcdError::NoLeader).into_http()
     }
 
     async fn forward(&self, peers: &Peers, service: &str, request: Request<Body>) -> Response<Body> {

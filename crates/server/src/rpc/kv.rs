@@ -26,7 +26,7 @@ use crate::inline::own_task;
 
 /// How often the newest state is read when it is compacted under the read: each time history has been given up at a
 /// revision that was the newest a moment ago.
-pub(super) const READS_MAX: usize = 5;
+const READS_MAX: usize = 5;
 /// A read of more keys counts as one without a limit. Kubernetes reads pages of 500, and its API server of 10 000.
 const PAGE_KEYS_MAX: usize = 1000;
 
@@ -122,7 +122,9 @@ async fn read(
     loop {
         tries += 1;
         match read_once(backend, op, serializable, turns).await {
-            Err(ReadFailure::Compacted(_)) if op.revision == ReadRevision::Latest && tries < READS_MAX => {}
+            Err(ReadFailure::Compacted(_)) if op.revision == ReadRevision::Latest => {
+                may_read_again(tries).map_err(failure::read)?
+            }
             Err(failure) => return Err(failure::read(failure)),
             Ok(Some(read)) => return Ok(read),
             Ok(None) => {
@@ -133,6 +135,17 @@ async fn read(
     }
 }
 
+/// After the newest state was compacted under so many `tries`. No client expects to hear that; it asks another server when this one is
+/// unavailable, as a leader is that has handed over.
+pub(super) fn may_read_again(tries: usize) -> Result<(), ReadFailure> {
+    match tries < READS_MAX {
+        true => Ok(()),
+        false => Err(ReadFailure::Unavailable(
+            "the newest revision that this server knows is compacted".to_owned(),
+        )),
+    }
+}
+
 /// `None` when there is no room for the answer for long: nothing that the view shows is reclaimed meanwhile.
 async fn read_once(
     backend: &Backend,
@@ -140,11 +153,7 @@ async fn read_once(
     serializable: bool,
     turns: Option<&Turns>,
 ) -> Result<Option<Read>, ReadFailure> {
-    let (keys, confirm) = (&backend.store.keys, base::step("confirm"));
-    let view = match serializable {
-        true => keys.serializable_view(op.revision).instrument(confirm).await?,
-        false => keys.view(op.revision).instrument(confirm).await?,
-    };
+    let view = backend.view(op.revision, serializable).instrument(base::step("confirm")).await?;
     let read = async {
         let listed = view.list(op).await?;
         let (bytes, mut room) = (listed.value_bytes(), None);

@@ -130,7 +130,7 @@ impl Maintenance for MaintenanceService {
         self.0.access(request.extensions()).administer()?;
         let _turn = self.0.begin_list(request.extensions(), false).await?;
         let begun = self.0.clock.now();
-        let hash = hash::of_everything(&self.0.store, self.0.peers.is_some()).await.map_err(failure::read)?;
+        let hash = hash::of_everything(&self.0).await.map_err(failure::read)?;
         self.0.metrics.maintenance.hash_secs.observe(self.0.clock.now().saturating_sub(begun));
         Ok(Response::new(HashResponse { header: self.0.header(hash.newest), hash: hash.hash }))
     }
@@ -143,7 +143,7 @@ impl Maintenance for MaintenanceService {
         };
         let _turn = self.0.begin_list(request.extensions(), false).await?;
         let begun = self.0.clock.now();
-        let hash = hash::of_keys(&self.0.store, at).await.map_err(failure::read)?;
+        let hash = hash::of_keys(&self.0, at).await.map_err(failure::read)?;
         self.0.metrics.maintenance.hash_keys_secs.observe(self.0.clock.now().saturating_sub(begun));
         Ok(Response::new(HashKvResponse {
             header: self.0.header(hash.newest),
@@ -161,7 +161,9 @@ impl Maintenance for MaintenanceService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.0.access(request.extensions()).administer()?;
-        Ok(Response::new(snapshot::pieces(self.0.clone()).await?))
+        // It would be broken off anyway, and keeps the lead while all keys are listed.
+        let begun = self.0.stopping.or(snapshot::pieces(self.0.clone())).await;
+        begun.map_err(|_| EtcdError::Stopped)?.map(Response::new)
     }
 
     async fn move_leader(

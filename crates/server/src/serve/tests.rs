@@ -1,5 +1,7 @@
 //! Connections in memory.
 
+mod hand_over;
+
 use std::pin::Pin;
 use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
@@ -64,15 +66,18 @@ impl AsyncWrite for Counting {
 }
 
 pub(crate) async fn server(clock: ManualClock) -> Server {
-    let (clock, random) = (Arc::new(clock), Arc::new(SeededRandom::new(7)));
-    let (engine, supervisor) = (Arc::new(MemoryEngine::new()), Supervisor::new(Shutdown::new()));
     let world = World {
-        engine: engine.clone(),
-        clock: clock.clone(),
-        random: random.clone(),
-        supervisor: supervisor.clone(),
+        engine: Arc::new(MemoryEngine::new()),
+        clock: Arc::new(clock),
+        random: Arc::new(SeededRandom::new(7)),
+        supervisor: Supervisor::new(Shutdown::new()),
     };
-    let store = Store::open(world, Settings::new(KeySpace::new("").unwrap())).await.unwrap();
+    server_in(world, Settings::new(KeySpace::new("").unwrap())).await
+}
+
+async fn server_in(world: World, settings: Settings) -> Server {
+    let store = Store::open(world.clone(), settings).await.unwrap();
+    let World { engine, clock, random, supervisor } = world;
     let mut registry = Registry::default();
     let metrics = Metrics::new(&mut registry);
     let (config, registry) = (Config::default(), Arc::new(registry));
@@ -112,6 +117,7 @@ where
         serves: Serves::Everything,
         peer,
         seat: server.seat(Serves::Everything, peer.ip()).ok().flatten(),
+        lead: None,
     };
     connection.serve(stream, None, stopping, Shutdown::new()).await;
 }
@@ -228,7 +234,7 @@ async fn the_connection_of_a_server_outlives_more_cancelled_calls_than_that_of_a
         client.write_all(&[PREFACE, &cancelled, &get(last)].concat()).await.unwrap();
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
         let seat = server.seat(serves, peer.ip()).unwrap();
-        let connection = Connection { shared: server.shared.clone(), serves, peer, seat };
+        let connection = Connection { shared: server.shared.clone(), serves, peer, seat, lead: None };
         let first_word = async move {
             let mut head = [0; 9];
             while ![HEADERS, GOAWAY].contains(&head[3]) {

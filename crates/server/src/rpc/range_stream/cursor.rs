@@ -7,7 +7,7 @@ use partition::{ChunkKeys, ChunkLimits, ReadFailure, View};
 use proto::spliced::RangeResponse;
 
 use crate::backend::Backend;
-use crate::rpc::kv::READS_MAX;
+use crate::rpc::kv::may_read_again;
 
 /// The first piece has at most so many keys, so that the client has something early, as in etcd.
 const FIRST_PIECE_KEYS: usize = 10;
@@ -77,9 +77,8 @@ impl Cursor {
             tries += 1;
             match async { self.find().await?.load().await }.await {
                 // The newest state may be compacted before the first piece is read: its owner does not know of readers elsewhere.
-                Err(ReadFailure::Compacted(_))
-                    if before.revision == ReadRevision::Latest && tries < READS_MAX =>
-                {
+                Err(ReadFailure::Compacted(_)) if before.revision == ReadRevision::Latest => {
+                    may_read_again(tries)?;
                     self.clone_from(&before);
                 }
                 piece => return piece,
@@ -89,12 +88,8 @@ impl Cursor {
 
     /// Finds the keys of the next piece, and goes behind them. Only the last piece says who answers, and how many keys the range has.
     pub(super) async fn find(&mut self) -> Result<Unread, ReadFailure> {
-        let store = &self.backend.store;
         // What was the newest revision is asked once. The state at a revision never changes.
-        let view = match self.is_at_start() && !self.serializable {
-            true => store.keys.view(self.revision).await?,
-            false => store.keys.serializable_view(self.revision).await?,
-        };
+        let view = self.backend.view(self.revision, self.serializable || !self.is_at_start()).await?;
         self.revision = ReadRevision::At(view.revision());
         let newest = *self.newest.get_or_insert(view.newest());
         let (keys, rest) = match self.rest.take() {
