@@ -1,10 +1,12 @@
 //! From following to leading: the same state, once the partitions are taken over.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{PlantedBug, TaskKind, is_planted};
+use base::{PlantedBug, TaskKind, before, is_planted};
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use futures_util::stream::{self, StreamExt};
 use layout::log::{Epoch, PartitionId, Slot};
 use layout::map::PartitionMap;
@@ -23,6 +25,7 @@ use crate::desk::Shifts;
 use crate::error::ReadFailure;
 use crate::events::LOGS_AT_ONCE_MAX;
 use crate::history::History;
+use crate::leadership::LeaderLease;
 use crate::log_writer::{LogWriter, Pen};
 use crate::numbering::Numbering;
 use crate::ownership::{Owned, Ownership};
@@ -39,6 +42,8 @@ use crate::values::Values;
 
 /// The pause before a process that failed to lead looks again.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Ten times what it takes to read what a leader begins with.
+const SUSPECTS_LOCK_AFTER: Duration = Duration::from_millis(50);
 
 /// A process that will lead the store when nobody else does.
 pub struct Candidate {
@@ -221,22 +226,10 @@ impl Candidate {
         let opening = &self.opening;
         // What this process owns for another one is given back before it is taken over.
         self.owned.close().await;
-        let users = self.take_over_all(system.record.epoch).await?;
-        // Nothing that was begun below the takeovers can be committed any more. What is left of it is in the way.
-        let inherit = async {
-            opening.patiently(|| opening.settle_inheritance()).await?;
-            opening.patiently(|| opening.inherit(system, &users)).await
+        let Promoted { users, inherited } = match opening.leadership.lease() {
+            Some(lease) if *was_released => self.succeed_one_that_gave_up(system, lease).await?,
+            lease => self.succeed_one_that_fell_silent(system, lease).await?,
         };
-        let settle_keys = async {
-            match opening.leadership.lease() {
-                // As a rule it has left nothing, and a hand-over must not take longer with the size of the store.
-                Some(lease) if *was_released => opening.settle_index(&KeyRange::all(), lease.length).await,
-                Some(lease) => opening.settle_keys(&KeyRange::all(), lease.length).await,
-                None => {}
-            }
-        };
-        let (inherited, ()) = tokio::join!(inherit, settle_keys);
-        let inherited = inherited?;
         let newest = users.iter().map(|(partition, taken)| (taken.record.revision, partition.0)).max();
         let (newest, partition) = newest.ok_or(OpenFailure::Contended(PartitionId::SYSTEM.0))?;
         users.iter().for_each(|(partition, taken)| self.shared.log_ends.note(*partition, taken.slot));
@@ -247,6 +240,53 @@ impl Candidate {
             true => Ok(Promoted { users, inherited }),
             false => Err(OpenFailure::Contended(partition)),
         }
+    }
+
+    /// As a rule it has left nothing: the logs are searched for locks again only if one seems to be in the way, and the objects never.
+    /// In TiKV each search passes over all locks that were lately removed in a region, and the objects are nearly all regions.
+    async fn succeed_one_that_gave_up(
+        &self,
+        system: &Taken,
+        lease: LeaderLease,
+    ) -> Result<Promoted, OpenFailure> {
+        let (opening, all) = (&self.opening, KeyRange::all());
+        let promote = async {
+            let users = self.take_over_all(system.record.epoch).await?;
+            let inherited = self.inherit_or_settle(system, &users).await?;
+            Ok(Promoted { users, inherited })
+        };
+        let settle_index = opening.settle_index(&all, lease.length).map(Ok);
+        tokio::try_join!(promote, settle_index).map(|(promoted, ())| promoted)
+    }
+
+    async fn inherit_or_settle(
+        &self,
+        system: &Taken,
+        users: &[(PartitionId, Taken)],
+    ) -> Result<Inherited, OpenFailure> {
+        let (opening, clock) = (&self.opening, self.opening.world.clock.as_ref());
+        let mut inherit = pin!(opening.patiently(|| opening.inherit(system, users)));
+        match before(clock, clock.now() + SUSPECTS_LOCK_AFTER, &mut inherit).await {
+            Some(inherited) => inherited,
+            None => Ok(tokio::try_join!(inherit, opening.patiently(|| opening.settle_inheritance()))?.0),
+        }
+    }
+
+    async fn succeed_one_that_fell_silent(
+        &self,
+        system: &Taken,
+        lease: Option<LeaderLease>,
+    ) -> Result<Promoted, OpenFailure> {
+        let (opening, all) = (&self.opening, KeyRange::all());
+        let users = self.take_over_all(system.record.epoch).await?;
+        // Nothing that was begun below the takeovers can be committed any more. What is left of it is in the way.
+        let inherit = async {
+            opening.patiently(|| opening.settle_inheritance()).await?;
+            opening.patiently(|| opening.inherit(system, &users)).await
+        };
+        let settle_keys = OptionFuture::from(lease.map(|lease| opening.settle_keys(&all, lease.length)));
+        let inherited = tokio::join!(inherit, settle_keys).0?;
+        Ok(Promoted { users, inherited })
     }
 
     /// Takes all partitions over, by their places: also those that a leader before has split off meanwhile. What is taken

@@ -48,6 +48,8 @@ struct Troubled {
     unled: Option<Bytes>,
     /// A lock holds up all scans until something is settled.
     is_locked: watch::Sender<bool>,
+    /// So often the [`reclaimed_key`] has to be settled before it can be read: a lock may arrive behind a search.
+    locks_to_come: watch::Sender<u32>,
     /// It cannot be read at all.
     is_away: AtomicBool,
     /// Values never come.
@@ -58,25 +60,36 @@ struct Troubled {
 /// Where the spans of backward scans began: TiKV passes over all of such a span.
 type ScannedBackTo = Arc<parking_lot::Mutex<Vec<Bytes>>>;
 
-/// With whether there is a lock, and whether values never come.
-struct BehindLock(Box<dyn Snapshot>, watch::Receiver<bool>, bool, ScannedBackTo);
+fn reclaimed_key() -> Bytes {
+    KeySpace::default().reclaimed_key(PartitionId::at(0))
+}
+
+/// A snapshot of [`Troubled`].
+struct BehindLock {
+    inner: Box<dyn Snapshot>,
+    is_locked: watch::Receiver<bool>,
+    locks_to_come: watch::Receiver<u32>,
+    has_slow_values: bool,
+    scanned_back_to: ScannedBackTo,
+}
 
 #[async_trait]
 impl Snapshot for BehindLock {
     async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.0.get(key).await
+        self.locks_to_come.clone().wait_for(|locks| *locks == 0 || key != reclaimed_key()).await.unwrap();
+        self.inner.get(key).await
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        if self.2 { std::future::pending().await } else { self.0.get_many(keys).await }
+        if self.has_slow_values { std::future::pending().await } else { self.inner.get_many(keys).await }
     }
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
-        self.1.clone().wait_for(|is_locked| !is_locked).await.unwrap();
+        self.is_locked.clone().wait_for(|is_locked| !is_locked).await.unwrap();
         if scan.direction == engine::Direction::Backward {
-            self.3.lock().push(scan.span.start.clone());
+            self.scanned_back_to.lock().push(scan.span.start.clone());
         }
-        self.0.scan(scan).await
+        self.inner.scan(scan).await
     }
 }
 
@@ -110,9 +123,13 @@ impl Engine for Troubled {
         if self.is_away.load(Ordering::Relaxed) {
             return Err(ReadError::Unavailable("away".to_owned()));
         }
-        let has_slow_values = self.has_slow_values.load(Ordering::Relaxed);
-        let (snapshot, is_locked) = (self.inner.snapshot().await?, self.is_locked.subscribe());
-        Ok(Box::new(BehindLock(snapshot, is_locked, has_slow_values, self.scanned_back_to.clone())))
+        Ok(Box::new(BehindLock {
+            inner: self.inner.snapshot().await?,
+            is_locked: self.is_locked.subscribe(),
+            locks_to_come: self.locks_to_come.subscribe(),
+            has_slow_values: self.has_slow_values.load(Ordering::Relaxed),
+            scanned_back_to: self.scanned_back_to.clone(),
+        }))
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
@@ -129,10 +146,13 @@ impl Engine for Troubled {
 
     async fn settle(&self, spans: &[KeySpan]) -> Result<(), ReadError> {
         self.is_locked.send_replace(false);
-        let holds = |span: &KeySpan| {
-            self.unled.iter().any(|key| span.start <= *key && span.end.as_ref().is_none_or(|end| key < end))
+        let is_settled = |key: &Bytes| {
+            spans.iter().any(|span| span.start <= *key && span.end.as_ref().is_none_or(|end| key < end))
         };
-        if spans.iter().any(holds) { std::future::pending().await } else { Ok(()) }
+        if is_settled(&reclaimed_key()) {
+            self.locks_to_come.send_modify(|locks| *locks = locks.saturating_sub(1));
+        }
+        if self.unled.iter().any(is_settled) { std::future::pending().await } else { Ok(()) }
     }
 
     fn usage(&self) -> Usage {
@@ -168,6 +188,17 @@ async fn a_region_of_the_index_without_a_leader_holds_up_no_takeover() {
     let store =
         engine.within(2 * LEASE.length, Store::open(engine.world(1), leased())).await.unwrap().unwrap();
     assert!(*store.leading().borrow());
+}
+
+/// As of reclaiming, which is dropped in the middle of a commit when a leader stops.
+#[tokio::test]
+async fn a_lock_that_arrives_behind_a_hand_over_is_not_waited_for() {
+    let engine = Arc::<Troubled>::default();
+    let leader = Store::open(engine.world(1), leased()).await.unwrap();
+    let (_next, candidate) = Store::join(engine.world(2), leased(), Presence::default()).await.unwrap();
+    engine.locks_to_come.send_replace(2);
+    leader.system.give_up();
+    engine.within(LEASE.length / 4, candidate.lead()).await.unwrap().unwrap();
 }
 
 /// Or thousands of regions, which take as long.
