@@ -56,7 +56,7 @@ pub(crate) enum System {
 /// The most partitions that can be asked for: as many as there are namespaces in a load.
 const PARTITIONS_MAX: usize = 1000;
 /// The most front ends on TiKV that can be asked for: this is one machine.
-const FRONT_ENDS_MAX: usize = 9;
+const FRONT_ENDS_MAX: usize = 64;
 
 impl System {
     /// The system of this name.
@@ -224,7 +224,7 @@ impl Running {
     }
 
     /// Waits until no partition has to move any more: each server has as many as the first one, which leads, or one more.
-    async fn spread(&self) -> Result<(), Error> {
+    pub(crate) async fn spread(&self) -> Result<(), Error> {
         let deadline = SystemClock.now() + START_TIME_MAX;
         loop {
             let partitions = self.partitions().await?;

@@ -7,9 +7,6 @@ use super::{Running, System, server_name};
 use crate::connection::{Endpoint, Error};
 use crate::requests;
 
-/// Partitions that the pods of a load are in on TiKV, in equal parts.
-const PARTITIONS: u64 = 12;
-
 impl Running {
     /// The arguments of the server with this number; `pd` is where TiKV is, if it uses one.
     pub(super) fn arguments(
@@ -36,7 +33,7 @@ impl Running {
                 flag("pd-endpoints", pd),
                 flag("listen-peer-urls", self.free_endpoint()?.url()),
                 flag("name", server_name(number)),
-                flag("initial-partition-splits", splits(PARTITIONS)),
+                flag("initial-partition-splits", splits(self.programs.tikv.partitions)),
             ]);
         }
         if let System::Orlop(count) = self.system {

@@ -23,6 +23,8 @@ const PD_SETTINGS: &str = "[replication]\nmax-replicas = 1\n";
 const ASK_FOR: Duration = Duration::from_secs(2);
 /// An object of 4 KiB is so many times as large as its record in the index.
 const OBJECTS_TO_INDEX: u64 = 32;
+/// One to four servers each get an equal share of so many.
+const PARTITIONS: u64 = 12;
 
 /// Which one, and where its programs are.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,13 +41,18 @@ pub(crate) struct TikvOptions {
     /// Cut the pods of a fleet into so many regions of TiKV beforehand, as a large store has them: four or more for each GiB
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     regions: u64,
+    /// Put the pods of a fleet into so many partitions
+    #[arg(long, value_name = "N", default_value_t = PARTITIONS, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    pub(super) partitions: u64,
 }
 
 impl TikvOptions {
     /// What of this belongs into the description of a run.
     pub(crate) fn unusual(&self) -> String {
-        let real = if self.real_tikv.is_some() { ", on the real TiKV" } else { "" };
-        if self.regions > 1 { format!("{real}, {} regions", self.regions) } else { real.to_owned() }
+        let real = self.real_tikv.is_some().then(|| ", on the real TiKV".to_owned());
+        let regions = (self.regions > 1).then(|| format!(", {} regions", self.regions));
+        let partitions = (self.partitions != PARTITIONS).then(|| format!(", {} partitions", self.partitions));
+        [real, regions, partitions].into_iter().flatten().collect()
     }
 }
 
