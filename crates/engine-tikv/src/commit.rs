@@ -176,12 +176,13 @@ impl Shared {
 
     /// Whether one of the keys that the batch inserts exists; `None` when none does, or nobody can tell.
     async fn taken(&self, batch: &Batch) -> Option<Outcome> {
-        for key in inserts(batch) {
-            if matches!(self.present(key).await, Some(Some(_))) {
-                return Some(Outcome::Taken(key.clone()));
-            }
+        let mut keys: Vec<_> = inserts(batch).cloned().collect();
+        if keys.is_empty() {
+            return None;
         }
-        None
+        keys.sort_unstable();
+        let found = self.read_keys(&self.timestamp().await.ok()?, &keys).await.ok()?;
+        found.into_iter().next().map(|(key, _)| Outcome::Taken(key))
     }
 
     /// What the key holds now; the outer `None`: it cannot be read.

@@ -279,6 +279,23 @@ async fn who_loses_the_race_for_a_slot_is_told_of_a_conflict_and_leaves_nothing(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn who_is_overtaken_at_one_of_many_slots_does_not_read_them_one_by_one() {
+    let cluster = Cluster::with_faults();
+    let (engine, mut takeovers) = (cluster.connect().await, Batch::new());
+    let slots = Vec::from_iter((0..200).map(|log| cluster.key(&format!("slot {log:03}"))));
+    slots.iter().for_each(|slot| takeovers.insert(slot.clone(), "takeover"));
+    cluster.admin("/inject?method=KvPrewrite&kind=delay&ms=1000").await;
+    let overtaking = async {
+        while cluster.admin("/unmet").await.trim() != "0" {}
+        engine.commit(batch_of(&slots[199], &[])).await
+    };
+    let (first, second) = tokio::join!(engine.commit(takeovers), overtaking);
+    // On a machine that stands still it is the second one that loses.
+    assert_eq!(first.and(second), Err(CommitError::Conflict { key: slots[199].clone() }));
+    assert!(cluster.calls("KvGet").await + cluster.calls("KvBatchGet").await < 10);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn writers_of_the_same_key_wait_for_each_other() {
     const WRITERS: usize = 8;
     let cluster = Cluster::start();
