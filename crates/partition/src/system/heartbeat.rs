@@ -41,8 +41,8 @@ impl Heartbeat {
     /// Whatever else keeps it from giving the lead up does so only until the lease has run out.
     pub(super) async fn due(&self) {
         self.clock.sleep_until(self.next).await;
-        if self.stopping.has_begun() && !is_anybody_in(&self.room) {
-            std::future::pending::<()>().await;
+        while self.stopping.has_begun() && !is_anybody_in(&self.room) {
+            self.clock.sleep_until(self.clock.now() + self.interval).await;
         }
     }
 }
@@ -78,6 +78,10 @@ mod tests {
         let txn = room.try_acquire().unwrap();
         assert!(heartbeat.due().now_or_never().is_some());
         drop(txn);
-        assert!(heartbeat.due().now_or_never().is_none());
+        let mut due = std::pin::pin!(heartbeat.due());
+        assert!(due.as_mut().now_or_never().is_none());
+        let _late = room.try_acquire().unwrap();
+        clock.advance(LEASE.beat());
+        assert!(due.now_or_never().is_some());
     }
 }
