@@ -144,7 +144,7 @@ fn page() -> String {
 
 Where a fleet on TiKV ends, by a calculation over measured costs. [A test](../benches/tests/scaling.rs) makes this page of
 [a run of the bench](../benches/results/fleet.json).
-**No fleet of more than 12 servers has run, and none on more than one machine.**
+**No fleet of [more than 32 servers](performance.md#larger-fleets) has carried a load, and none has run on more than one machine.**
 
 ## What an operation costs
 
@@ -203,6 +203,8 @@ and leases alone; reads that are answered by owners instead of the leader.
 - Cores add up: a server with {CORES} of them does {CORES} times what one does. A partition is written by one task at a time.
 - An event is {EVENT_BYTES} bytes of key and value, sent to every server once, however many watchers that has.
 - Passing a batch on costs a follower what sending it costs the leader. That was not measured.
+- Nobody has to [catch up from the logs](limits.md), which is slower than the rates of 4 servers and more: at those none could be restarted.
+- The leader stays. A new one writes all partitions itself at first.
 - Transactions touch one partition. One over several fetches them back to the leader.
 - The leader's share of a batch does not become cheaper with larger ones. It does.
 

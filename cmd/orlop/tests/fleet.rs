@@ -584,6 +584,36 @@ async fn a_leader_that_is_replaced_while_it_stops_has_not_failed() {
     assert_eq!(code, Some(0), "{log}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_others_hear_the_last_writes_of_a_leader_that_stops_from_that_leader() {
+    let cluster = Cluster::start();
+    let [mut leader, mut next] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let writing = begin_a_write(&leader).await;
+    leader.program.signal(Signal::TERM);
+    leader.program.log_line("asked to stop");
+    // It notices the goodbye with its next call.
+    while next.status().await.leader != 0 {
+        pause().await;
+    }
+    writing.await.unwrap();
+    next.program.log_line("this server leads the store");
+    assert!(get(&next.connect().await, "k").await.is_some());
+    assert_eq!(engine_reads(&next, "get_many"), 2, "of what a leader inherits, and none of a value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_stands_still_and_owns_nothing_holds_no_hand_over_up() {
+    let cluster = Cluster::start();
+    let [mut leader, mut next, asleep] = members_with(&cluster, ["a", "b", "c"], &[PATIENT]).await;
+    put(&asleep.connect().await, "k", "1").await.unwrap();
+    asleep.program.signal(Signal::STOP);
+    leader.program.signal(Signal::TERM);
+    // Each line begins with its time.
+    let led = next.program.log_line("this server leads the store");
+    let cut = leader.program.log_line("cutting connections");
+    assert!(led < cut, "{cut}\n{led}");
+}
+
 /// As when the nodes of both are drained at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_stops_finds_the_next_leader_for_what_it_has_begun() {

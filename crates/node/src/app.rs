@@ -155,9 +155,7 @@ impl App {
             }
         };
         if let Some(candidate) = candidate {
-            let lead = candidate.stand_after(past.stand_after).lead();
-            let shutdown = supervisor.shutdown().clone();
-            let stands = async move { shutdown.or(lead).await.unwrap_or(Ok(())) };
+            let stands = candidate.stand_after(past.stand_after).lead_unless(supervisor.shutdown().clone());
             supervisor.spawn("candidate", TaskKind::Essential, stands);
         }
         tend(config, &world, &engine, (supervisor, store.leading()));

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use base::TaskKind;
+use base::{Shutdown, TaskKind};
 use layout::log::{Epoch, Incarnation};
 use model::{LeaseId, Revision};
 use parking_lot::Mutex;
@@ -53,6 +53,8 @@ struct Inner {
 pub(crate) struct Office {
     pub(crate) opening: Arc<Opening>,
     pub(crate) term: Epoch,
+    /// Given when the lead is given up, or lost.
+    pub(crate) term_ended: Shutdown,
     pub(crate) numbering: Arc<Numbering>,
     pub(crate) leadership: Leadership,
     pub(crate) leases: Arc<dyn Leases>,

@@ -31,7 +31,7 @@ pub(crate) use step_ends::StepEnds;
 const SLOTS_PER_STEP_MAX: usize = 64;
 /// And about this many bytes of log records.
 const LOG_BYTES_PER_STEP_MAX: usize = 1 << 20;
-/// So many logs are read at once, in a step that reads several, or taken over.
+/// So many logs are read at once, in a step that reads several.
 pub(crate) const LOGS_AT_ONCE_MAX: usize = 16;
 /// And events of about this many bytes; those of one revision stay together, however large they are.
 const EVENT_BYTES_PER_STEP_MAX: usize = 8 << 20;

@@ -74,6 +74,7 @@ pub use layout::meta::Leader;
 pub use leadership::{LeaderLease, NotConfirmed, Outages};
 pub use log_reader::{Content, LogFailure, LogHead, LogItem, LogPage, LogReader};
 pub use migration::{Arrival, Copied, Ending, Migration, MigrationFailure, Page, Ready};
+pub use numbering::UNSHOWN_BYTES_MAX;
 pub use open::{BatchLimits, Candidate, OpenFailure, Presence, Settings, Store, World};
 pub use outcome::{BranchOutcome, OpOutcome, RangeOutcome, TxnOutcome};
 pub use reader::{Chunk, ChunkKeys, ChunkLimits, Facts, Listed, View};

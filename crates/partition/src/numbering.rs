@@ -18,9 +18,9 @@ use tokio::sync::Notify;
 use crate::state::Shared;
 
 /// Events that happened and cannot be shown yet, because something below them is on its way in another partition, take at most
-/// this many bytes, and one batch of each partition more. Then nobody gets numbers until that is settled. A second of writes at
-/// full speed.
-const UNSHOWN_BYTES_MAX: usize = 64 << 20;
+/// this many bytes, and one batch of each partition more. Then nobody gets numbers until that is settled. Half of the default
+/// history: all of it is published at one stroke, and must not push its own beginning out of that.
+pub const UNSHOWN_BYTES_MAX: usize = 32 << 20;
 /// Batches that become visible at the same moment are published as one, up to so many bytes: each costs every server a message,
 /// and every watcher a response.
 const TOGETHER_BYTES_MAX: usize = 256 << 10;

@@ -298,7 +298,8 @@ impl Store {
         self.keys.assignments()
     }
 
-    /// Owns partitions for the process that leads, as it says, until it says nothing more: `from_leader` ends. Must not be
+    /// Owns partitions for the process that leads, as it says, until it says nothing more: `from_leader` ends; or until one
+    /// is not taken up because this process does not [keep up](Store::keeps_up). Must not be
     /// dropped before: what is owned is given back by the end.
     pub async fn own(
         &self,
@@ -312,6 +313,17 @@ impl Store {
     /// this process leads, and else never. Cancel-safe.
     pub async fn look_for_leaders(&self) {
         self.ownership.opening.look_for_leaders().await;
+    }
+
+    /// When nobody leads, so many `others` may try before this process does. Candidates that come at once break each other's
+    /// takeovers off, which costs time and nothing else.
+    pub fn stand_behind(&self, others: usize) {
+        self.role.stand_behind(others);
+    }
+
+    /// How many turns these have: 1 for one of them, 2 for up to three, 6 for up to 63.
+    pub fn turn(&self) -> u32 {
+        self.role.turn()
     }
 
     /// Has the candidate look at the log at once: there is reason to believe that the leader has gone.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use base::TaskKind;
+use base::{Shutdown, TaskKind};
 use layout::log::Epoch;
 use layout::map::PartitionMap;
 use model::{KeyRange, LeaseId};
@@ -127,8 +127,8 @@ impl Owned {
 type Recalls = Arc<Mutex<BTreeMap<Tenure, watch::Sender<bool>>>>;
 
 impl Ownership {
-    /// Owns what the leader assigns, until it says nothing more: `from_leader` ends; or until this process is to stop. Then
-    /// everything is given back in order, and `from_leader` has to be brought until this returns.
+    /// Owns what the leader assigns, until it says nothing more: `from_leader` ends; or until this process is to stop, or turns
+    /// out to be far behind. Then everything is given back in order, and `from_leader` has to be brought until this returns.
     pub(crate) async fn run(
         &self,
         mut from_leader: mpsc::UnboundedReceiver<ToOwner>,
@@ -140,12 +140,12 @@ impl Ownership {
         let (unsettled, mut all_settled) = mpsc::channel::<Infallible>(1);
         // Taken away when no more tenures begin, and when none is left.
         let (mut alive, mut unsettled) = (Some(alive), Some(unsettled));
-        let stopping = self.opening.world.supervisor.shutdown().clone();
+        let leaving = self.opening.world.supervisor.shutdown().child();
         loop {
             let message = tokio::select! {
                 biased;
                 () = self.owned.closed() => break,
-                () = stopping.begun(), if alive.is_some() => {
+                () = leaving.begun(), if alive.is_some() => {
                     alive = None;
                     self.recall_all(&recalls);
                     continue;
@@ -168,11 +168,11 @@ impl Ownership {
                     let (recall, recalled) = watch::channel(false);
                     recalls.lock().insert(tenure, recall);
                     let ownership = self.clone();
-                    let (line, recalls) = (line.clone(), recalls.clone());
+                    let (line, recalls, leaving) = (line.clone(), recalls.clone(), leaving.clone());
                     let spawn = &self.opening.world.supervisor;
                     spawn.spawn("tenure", TaskKind::Request, async move {
                         let asking = ownership.asking(tenure, line.clone(), (recalled, unsettled));
-                        ownership.tenure(asking, before).await;
+                        ownership.tenure(asking, before, &leaving).await;
                         recalls.lock().remove(&tenure);
                         line.say(FromOwner::Released(tenure));
                         drop(alive);
@@ -226,11 +226,11 @@ impl Ownership {
     }
 
     /// Owns a partition until it is recalled or lost.
-    async fn tenure(&self, asking: Asking, before: Before) {
+    async fn tenure(&self, asking: Asking, before: Before, leaving: &Shutdown) {
         if !self.owned.enter() {
             return;
         }
-        let end = self.own(asking.clone(), before).await;
+        let end = self.own(asking.clone(), before, leaving).await;
         self.owned.leave(asking.tenure);
         let Tenure { partition, epoch } = asking.tenure;
         match end {
@@ -241,7 +241,7 @@ impl Ownership {
         }
     }
 
-    async fn own(&self, asking: Asking, before: Before) -> Result<(), String> {
+    async fn own(&self, asking: Asking, before: Before, leaving: &Shutdown) -> Result<(), String> {
         let Tenure { partition, epoch } = asking.tenure;
         let Before { slot, revision, partitions } = before;
         if partitions > self.shared.look_up(PartitionMap::count) {
@@ -257,6 +257,8 @@ impl Ownership {
             arrived = self.shared.arrived(revision, self.opening.world.clock.as_ref()) => arrived,
         };
         if !arrived || self.replica.is_behind() {
+            // Else it would be given one partition after the other, and nobody could write that for as long again.
+            leaving.begin();
             return Err("what came before has not arrived in time".to_owned());
         }
         let keys = self.shared.look_up(|map| map.range(place));

@@ -119,18 +119,32 @@ impl Replica {
     ///
     /// [`ReadFailure::Compacted`] when what is missing was given up: then the state has to be loaded anew. Cancel-safe.
     pub async fn catch_up(&self, published: Revision) -> Result<Revision, ReadFailure> {
+        self.catch_up_by(published, ReadAhead::default()).await
+    }
+
+    /// As [`Replica::catch_up`], with what is known of the logs `ahead`.
+    pub(crate) async fn catch_up_by(
+        &self,
+        published: Revision,
+        mut ahead: ReadAhead,
+    ) -> Result<Revision, ReadFailure> {
         self.aim_at(published);
         let through = if is_planted(PlantedBug::UnpublishedShown) { Revision::MAX } else { published };
         if through >= self.position() {
             self.fill().await?;
         }
-        let (all, mut ahead) = (KeyRange::all(), ReadAhead::default());
+        let all = KeyRange::all();
         loop {
             let after = self.position();
             if after >= through {
                 return Ok(after);
             }
-            let page = self.shared.events_of_log(after.next()..=through, (&all, &mut ahead)).await?;
+            let page = tokio::select! {
+                biased;
+                // It was on its way in a stream.
+                () = self.shared.shows(through) => return Ok(self.position()),
+                page = self.shared.events_of_log(after.next()..=through, (&all, &mut ahead)) => page?,
+            };
             if page.through <= after {
                 return Ok(after);
             }

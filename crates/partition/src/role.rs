@@ -1,7 +1,7 @@
 //! Whether this process leads, who does otherwise, and how it then learns what is the newest.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use layout::meta::Leader;
@@ -40,6 +40,7 @@ pub(crate) struct Role {
     published: AtomicI64,
     /// Somebody has reason to believe that the leader has gone.
     look: Notify,
+    turn: AtomicU32,
 }
 
 impl Default for Role {
@@ -52,6 +53,7 @@ impl Default for Role {
             authority: RwLock::default(),
             published: AtomicI64::new(0),
             look: Notify::new(),
+            turn: AtomicU32::new(0),
         }
     }
 }
@@ -117,6 +119,15 @@ impl Role {
     /// The highest revision that was [noted](Role::note_published).
     pub(crate) fn published(&self) -> Revision {
         Revision::new(self.published.load(Ordering::Relaxed))
+    }
+
+    /// Each turn has twice as many as the one before: however many of the first ones are dead, few turns pass.
+    pub(crate) fn stand_behind(&self, others: usize) {
+        self.turn.store(others.checked_ilog2().map_or(0, |log| log + 1), Ordering::Relaxed);
+    }
+
+    pub(crate) fn turn(&self) -> u32 {
+        self.turn.load(Ordering::Relaxed)
     }
 
     pub(crate) fn look_now(&self) {

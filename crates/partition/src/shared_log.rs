@@ -3,6 +3,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use base::Shutdown;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::task::coop::unconstrained;
 
@@ -23,7 +24,9 @@ pub(crate) enum Whereabouts {
     Here,
     /// Another process owns it, or is about to, or has it until this one has taken it back.
     Away,
-    /// Away, and the engine does not let this process take it back. Nobody waits for it: that may have no end.
+    /// Given back to this process while it stops, which takes it back only for who wants it.
+    Unclaimed,
+    /// Away, and the engine does not let this process take it back, or it leads no more. Nobody waits for it: that may have no end.
     Stranded,
 }
 
@@ -34,6 +37,8 @@ pub(crate) enum WantedFor {
     Several,
     /// A split, after which it may go where it was.
     Split,
+    /// A transaction, while it is [unclaimed](Whereabouts::Unclaimed).
+    Itself,
 }
 
 /// What is told of a partition that is stranded.
@@ -58,7 +63,8 @@ impl SharedLog {
         // In the queue before anybody is told: who gives the partition away hears of it, or comes after. Where a task has had its
         // turn, tokio's locks do not even queue it.
         match unconstrained(poll_fn(|context| Poll::Ready(held.as_mut().poll(context)))).await {
-            Poll::Ready(held) => Some(held),
+            // One that is left to the next leader is free, with a pen from before its last owner.
+            Poll::Ready(held) => (!self.is_stranded()).then_some(held),
             Poll::Pending => {
                 self.wanted.send_replace(wanted);
                 self.unless(|is| *is == Whereabouts::Stranded, held).await
@@ -78,10 +84,27 @@ impl SharedLog {
         self.log.clone().lock_owned().await
     }
 
-    /// As [`SharedLog::hold`], unless the partition is away, or goes away meanwhile: `None` then. Nobody is told that
+    /// As [`SharedLog::hold`], unless the partition is away, or goes away meanwhile: `None` then. No owner is told that
     /// somebody waits.
     pub(crate) async fn hold_unless_away(&self) -> Option<HeldLog> {
+        if *self.whereabouts.borrow() == Whereabouts::Unclaimed {
+            return Box::pin(self.hold(WantedFor::Itself)).await;
+        }
         self.unless(|is| *is != Whereabouts::Here, self.log.clone().lock_owned()).await
+    }
+
+    /// For who holds the log: leaves the partition unclaimed until it is `wanted`. `false` when it is `too_late` before.
+    pub(crate) async fn leave_until(
+        &self,
+        mut wanted: watch::Receiver<WantedFor>,
+        too_late: &Shutdown,
+    ) -> bool {
+        self.set_whereabouts(Whereabouts::Unclaimed);
+        let is_wanted = too_late.or(wanted.changed()).await.is_ok();
+        if !is_wanted {
+            self.set_whereabouts(Whereabouts::Stranded);
+        }
+        is_wanted
     }
 
     async fn unless(

@@ -22,7 +22,7 @@ use crate::state::Compacted;
 use crate::user_keys::UserKeys;
 
 pub(crate) use heartbeat::Heartbeat;
-pub(crate) use sequencer::{Command, SystemSequencer};
+pub(crate) use sequencer::{Command, SystemSequencer, give_up};
 pub(crate) use trail::{Holds, Trail};
 
 /// How many changes may wait for the system partition; who comes later waits to wait.

@@ -26,7 +26,7 @@ use crate::backend::Backend;
 use crate::clients::{Caller, head_bytes};
 use crate::hand_over::KeepsLead;
 use crate::metrics::Metrics;
-use crate::peer::forward::{CARRY_OUT, OWN, is_endless, is_forwarded};
+use crate::peer::forward::{CARRY_OUT, FOLLOW, OWN, is_endless, is_forwarded};
 use crate::peer::packed::ForMembers;
 use crate::peer::remote::MESSAGE_BYTES_MAX;
 use crate::peer::service::PeerService;
@@ -65,7 +65,7 @@ impl Grpc {
     }
 
     /// Keeps the lead for a call that needs it. Fails once that is given up: the call has to be [turned away](Grpc::turn_away).
-    pub(crate) fn admit<B>(&self, request: &Request<B>) -> Result<Option<KeepsLead>, Cancelled> {
+    pub(crate) fn keep_lead_for<B>(&self, request: &Request<B>) -> Result<Option<KeepsLead>, Cancelled> {
         if self.backend.store.system.leader_lease().is_none() || !is_grpc(request) {
             return Ok(None);
         }
@@ -148,8 +148,9 @@ impl Grpc {
             *answer.headers_mut() = fleet::introduction(peers.cluster_id, &peers.own.name);
             return answer;
         }
-        let is_endless = is_endless(path);
-        // Both carry many calls, or what came of them, and end in order by themselves when the server stops.
+        // What others forward is finished as calls of clients are, and these streams end in order by themselves.
+        let ends_at_stop = is_endless(path) && ![OWN, CARRY_OUT, FOLLOW].contains(&path);
+        // Both carry many calls, or what came of them.
         let is_of_many = [OWN, CARRY_OUT].contains(&path);
         let is_own = path.starts_with("/orlop.peer.v1.Peer/");
         let message_bytes_max = if is_of_many { MESSAGE_BYTES_MAX } else { self.calls.message_bytes_max() };
@@ -159,8 +160,7 @@ impl Grpc {
             true => peer.call(request).await,
             false => self.calls.carry_out_for_member(request).await,
         };
-        // What others forward is finished as calls of clients are; streams end.
-        if !is_endless || is_of_many {
+        if !ends_at_stop {
             return response;
         }
         let Backend { clock, stopping, .. } = self.backend.as_ref();

@@ -9,6 +9,8 @@ use std::time::Duration;
 use base::{BeginOnDrop, Clock, Shutdown, Supervisor, TaskKind, before};
 use partition::Store;
 
+use crate::peer::feed::Feeds;
+
 /// A batch that is stuck holds a confirmation up for seconds. Without one the last reads fail, and are asked elsewhere.
 const LAST_CONFIRMATION_TIME_MAX: Duration = Duration::from_millis(500);
 
@@ -22,9 +24,11 @@ pub(crate) struct HandOver {
 }
 
 impl HandOver {
-    /// Of a server of `store`, whose last call has ended when it is `drained`.
+    /// Of a server of `store`, whose last call has ended when it is `drained`. Its `feeds` last for as long as it leads: who had missed
+    /// the last batches would have to read every log.
     pub(crate) fn start(
         store: Store,
+        feeds: Arc<Feeds>,
         clock: Arc<dyn Clock>,
         supervisor: &Supervisor,
         drained: Shutdown,
@@ -36,6 +40,7 @@ impl HandOver {
             stopping.begun().await;
             if store.system.leader_lease().is_none() || !*store.leading().borrow() {
                 // Nobody waits for this server: it takes calls to the last.
+                feeds.close();
                 return std::future::pending().await;
             }
             drop(kept);
@@ -44,6 +49,7 @@ impl HandOver {
             let confirmed = before(clock.as_ref(), late, store.keys.confirm()).await;
             is_confirmed.store(confirmed == Some(Ok(())), Ordering::SeqCst);
             store.system.give_up();
+            feeds.close();
         };
         supervisor.spawn("hand-over", TaskKind::Essential, async move {
             // A store that nobody holds is given up by itself.

@@ -9,7 +9,7 @@ mod ask;
 mod balance;
 pub(crate) mod caller;
 mod convert;
-mod feed;
+pub(crate) mod feed;
 mod follow;
 pub(crate) mod forward;
 pub(crate) mod heartbeat;
@@ -22,7 +22,7 @@ pub(crate) mod service;
 mod standing;
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ use tracing::warn;
 use crate::config::Config;
 use crate::metrics::FleetMetrics;
 use crate::tls::TlsConnector;
-pub(crate) use answers::elsewhere;
+pub(crate) use answers::{elsewhere, not_leading};
 pub use balance::SplitAbove;
 use feed::Feeds;
 use owners::Owners;
@@ -169,7 +169,6 @@ impl Peers {
         supervisor.spawn("questions", TaskKind::Essential, forever(asking));
         store.ask_through(Arc::new(ask::Leader { asks }));
 
-        let rank = Arc::<AtomicU32>::default();
         let feeds = Arc::new(Feeds::default());
         store.keys.follow(feeds.clone());
         store.system.follow(feeds.clone());
@@ -187,7 +186,6 @@ impl Peers {
             drained: drained.clone(),
             patience: fleet.leader_lease,
             interval: fleet.leader_lease / LOOKS_PER_LEASE,
-            rank: rank.clone(),
             held_up: watch::Sender::new(false),
         };
         let held_up = following.held_up.subscribe();
@@ -241,7 +239,7 @@ impl Peers {
             supervisor: supervisor.clone(),
         };
         supervisor.spawn("balance", TaskKind::Essential, forever(balance.run(shutdown.clone())));
-        let heartbeat = heartbeat::Heartbeat::new((peers.clone(), store.system.clone()), clock, rank);
+        let heartbeat = heartbeat::Heartbeat::new(peers.clone(), store.clone(), clock);
         supervisor.spawn("membership", TaskKind::Essential, heartbeat.run(engine, shutdown));
         peers
     }

@@ -137,7 +137,9 @@ impl Server {
     ) -> Result<(), ServeError> {
         let clock = &self.shared.backend.clock;
         let (mut failures, mut refused) = (0, 0_u64);
-        let lead = self.shared.backend.hand_over.keep_lead();
+        // What a member asks too late it asks of the next leader.
+        let lead =
+            self.shared.backend.hand_over.keep_lead().filter(|_| listener.serves == Serves::Everything);
         loop {
             let accepted = match shutdown.or(listener.socket.accept()).await {
                 Ok(accepted) => accepted,
@@ -197,7 +199,7 @@ struct Connection {
     peer: SocketAddr,
     /// Among the clients; members have none.
     seat: Option<Seat>,
-    /// A member keeps it to the end: it gives back what it owns.
+    /// For the calls of a client that are on their way when the server stops.
     lead: Option<KeepsLead>,
 }
 
@@ -226,7 +228,7 @@ impl Connection {
             if let Some(turns) = &turns_of_peer {
                 request.extensions_mut().insert(turns.clone());
             }
-            let (admitted, shared) = (shared.grpc.admit(&request), shared.clone());
+            let (kept, shared) = (shared.grpc.keep_lead_for(&request), shared.clone());
             let heard = calling.as_ref().map(|caller| {
                 request.extensions_mut().insert(caller.clone());
                 caller.hear_call()
@@ -237,7 +239,7 @@ impl Connection {
                     own_task().await;
                 }
                 drop(heard);
-                let Ok(_lead) = admitted else { return Err(Box::pin(shared.grpc.turn_away(request)).await) };
+                let Ok(_lead) = kept else { return Err(Box::pin(shared.grpc.turn_away(request)).await) };
                 Ok(answer(&shared, request, serves, peer).await)
             })
         });

@@ -120,8 +120,9 @@ impl Server {
             let scrubbing = scrubber.run(config.scrub_bytes_per_sec, clock.clone(), until);
             supervisor.spawn("scrub", TaskKind::Essential, scrubbing);
         }
+        let feeds = peers.as_ref().map(|peers| peers.feeds.clone()).unwrap_or_default();
         let backend = Arc::new(Backend {
-            hand_over: HandOver::start(store.clone(), clock.clone(), &supervisor, drained.clone()),
+            hand_over: HandOver::start(store.clone(), feeds, clock.clone(), &supervisor, drained.clone()),
             store,
             engine,
             clock,

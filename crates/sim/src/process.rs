@@ -175,9 +175,7 @@ impl Host {
             store.ask_through(Arc::new(question));
             supervisor.spawn("follow", TaskKind::Essential, follow(self.clone(), store.clone()));
         }
-        let stop = shutdown.clone();
-        let lead = async move { stop.or(candidate.lead()).await.unwrap_or(Ok(())) };
-        supervisor.spawn("candidate", TaskKind::Essential, lead);
+        supervisor.spawn("candidate", TaskKind::Essential, candidate.lead_unless(shutdown.clone()));
         let serves = async {
             if settings.leader_lease.is_some() {
                 // What was loaded may be shown.

@@ -1,22 +1,20 @@
+mod taking_back;
+
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Failure, PlantedBug, is_planted};
-use layout::log::{Epoch, Incarnation, Slot};
+use base::Failure;
+use layout::log::{Incarnation, Slot};
 use layout::map::PartitionMap;
-use model::{Event, LeaseId};
+use model::LeaseId;
 use tokio::sync::{mpsc, watch};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::{Assignments, Member, Office, answer_too_late};
 use crate::assignment::{Before, FromOwner, Grant, Settled, Tenure, ToOwner};
-use crate::error::ReadFailure;
-use crate::log_writer::LogWriter;
 use crate::numbering::Numbers;
-use crate::open::{OpenFailure, Taken};
-use crate::shared_log::{SharedLog, WantedFor, Whereabouts};
+use crate::shared_log::{WantedFor, Whereabouts};
+use taking_back::TakingBack;
 
 /// How long a new owner may take until it has the log, and one that is to give it back until it has done so. What comes
 /// before a revision may take 5 s to arrive there.
@@ -28,11 +26,6 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
 const QUICK_TIME_MAX: Duration = Duration::from_secs(1);
 /// So many slow batches in a row end a tenure: fewer may be a hiccup.
 const SLOW_BATCHES_MAX: usize = 5;
-/// A partition that is not taken back in this time is stranded, until it is. Who waits for it holds the logs of others meanwhile, or a
-/// turn that others wait for.
-const TAKE_BACK_TIME_MAX: Duration = Duration::from_secs(5);
-/// The pause before a log is tried to be taken back once more.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// A partition that another process owns, or is about to, or owned until now.
 pub(super) struct Assigned {
@@ -71,7 +64,7 @@ enum End {
 }
 
 impl Assigned {
-    /// Until this process has the partition again, which it needs to go on.
+    /// Until this process has the partition again, which it needs to go on; or stops without having needed it.
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let assignments = self.assignments.clone();
         let Some(office) = assignments.office() else { return Ok(()) };
@@ -80,14 +73,14 @@ impl Assigned {
         shared_log.set_whereabouts(Whereabouts::Away);
         // Whoever waits for the log from here on needs it together with others.
         let wanted = shared_log.wanted();
-        let mut log = shared_log.hold_to_give_away().await;
+        let log = shared_log.hold_to_give_away().await;
         // Taking it back would make a new pen, behind a batch that the state here may lack.
         log.check_known().map_err(|reason| Failure { task: "assignment", reason })?;
         let (slot, revision) = log.end();
         let mut open = Open { numbers: BTreeMap::new(), slot, slow: 0 };
         let partitions = assignments.inner.shared.look_up(PartitionMap::count);
         self.say(ToOwner::Assign(self.tenure, Before { slot, revision, partitions }));
-        let end = self.listen(office, &mut open, wanted).await;
+        let end = self.listen(office, &mut open, wanted.clone()).await;
         let has_failed = end == End::Failed || open.is_too_slow();
         if has_failed {
             // Perhaps nobody gets done with this partition: then it must not put one member after the other out of service.
@@ -107,31 +100,16 @@ impl Assigned {
             assignments.set_owner(self.place, None);
         }
         self.give_up_detaching();
-        let taken_back = tokio::select! {
-            biased;
-            taken_back = self.take_back(office, open, end) => taken_back,
-            never = strand_when_late(office, &shared_log) => match never {},
-        };
-        match taken_back {
-            Ok(taken_back) => *log = taken_back,
-            // Whoever leads next has it already: this process is about to end, and that in order.
-            Err(failure) if office.opening.world.supervisor.shutdown().has_begun() => {
-                info!(partition = self.tenure.partition.0, %failure, "a partition is left to the next leader");
+        let taking_back = TakingBack { assignments: &assignments, office, partition: self.tenure.partition };
+        let has_left_nothing = end == End::Released && open.numbers.is_empty();
+        if has_left_nothing && office.opening.world.supervisor.shutdown().has_begun() {
+            // The next leader takes all over with one commit, and waits for the end of this owner's line.
+            drop(self);
+            if !shared_log.leave_until(wanted, &office.term_ended).await {
                 return Ok(());
             }
-            Err(failure) => return Err(failure),
         }
-        drop(log);
-        shared_log.set_whereabouts(Whereabouts::Here);
-        // Said once more: writes that were turned away meanwhile pause for ever longer, unless they hear of owners.
-        assignments.inner.owners.send_modify(|_| {});
-        // Only then may the next one have it.
-        if let Some(known) = assignments.place(self.place) {
-            let mut known = known.lock();
-            known.tenure = None;
-            known.is_kept = false;
-        }
-        Ok(())
+        taking_back.run((&shared_log, log), open, has_left_nothing).await
     }
 
     /// Serves the owner until it has given the partition back, or cannot be waited for.
@@ -283,92 +261,6 @@ impl Assigned {
         Ok(Grant { taker, first, newest, compacted, attachable, alarms: office.leases.alarms() })
     }
 
-    /// Takes the log over again, and finds in it what the owner has not told: nothing of it can follow any more.
-    async fn take_back(&self, office: &Office, open: Open, end: End) -> Result<LogWriter, Failure> {
-        let failed = |reason: String| Failure { task: "assignment", reason };
-        let clock = &office.opening.world.clock;
-        let was_writing = !open.numbers.is_empty();
-        // One that has given it back in order has left no lock on its next slot.
-        let mut may_be_locked = was_writing || end != End::Released;
-        // One for all tries, which may go on for days: a term has only so many, and each takeover stays in the log for ever.
-        let epoch = self
-            .next_epoch(office)
-            .ok_or_else(|| failed("a partition has changed hands too often".to_owned()))?;
-        let (taken, events) = loop {
-            let tried = self.take_over(office, open.slot, epoch, may_be_locked).await;
-            may_be_locked = true;
-            let events = match &tried {
-                // Revisions are all that it could have written with.
-                Ok(_) if !was_writing => Ok(Vec::new()),
-                Ok(taken) => self.events_between(open.slot, taken).await.map_err(OpenFailure::from),
-                Err(failure) => Err(failure.clone()),
-            };
-            match (tried, events) {
-                (Ok(taken), Ok(events)) => break (taken, events),
-                (
-                    _,
-                    Err(OpenFailure::Write(reason) | OpenFailure::Read(ReadFailure::Unavailable(reason))),
-                ) => {
-                    warn!(
-                        partition = self.tenure.partition.0,
-                        error = reason,
-                        "a partition is not taken back yet"
-                    );
-                }
-                (_, Err(failure)) => return Err(failed(failure.to_string())),
-                (Err(failure), Ok(_)) => return Err(failed(failure.to_string())),
-            }
-            clock.sleep_until(clock.now() + AGAIN_AFTER).await;
-        };
-        let events = if is_planted(PlantedBug::TakenBackUnread) { Vec::new() } else { events };
-        info!(partition = self.tenure.partition.0, "the leader has a partition again");
-        self.settle(office, open, &events);
-        if was_writing {
-            // A key that it has locked before its slot would hold up the next batch, and all behind that, for 3 to 20 s.
-            let range = self.assignments.inner.shared.look_up(|map| map.range(self.place));
-            office.opening.settle_keys(&range, QUICK_TIME_MAX).await;
-        }
-        Ok(self.pen(office, &taken))
-    }
-
-    async fn take_over(
-        &self,
-        office: &Office,
-        known: Slot,
-        epoch: Epoch,
-        may_be_locked: bool,
-    ) -> Result<Taken, OpenFailure> {
-        let (opening, partition) = (&office.opening, self.tenure.partition);
-        if may_be_locked {
-            // What an owner that died has left on the next slot would be waited for.
-            opening.settle_log(partition).await?;
-        }
-        opening.take_over(partition, known, epoch).await
-    }
-
-    fn pen(&self, office: &Office, taken: &Taken) -> LogWriter {
-        office.opening.pen(self.tenure.partition, taken)
-    }
-
-    fn settle(&self, office: &Office, open: Open, events: &[Arc<Event>]) {
-        for (numbers, _) in open.numbers.into_values() {
-            let own = numbers.first..=numbers.last;
-            let of_batch = events.iter().filter(|event| own.contains(&event.change.revision)).cloned();
-            office.numbering.happened_elsewhere(numbers, of_batch.collect());
-        }
-    }
-
-    /// What the owner has written behind `slot`. Behind the takeover the next leader may have written by now, with revisions that
-    /// this one had lent: that would be published here without what came before it in other partitions.
-    async fn events_between(&self, slot: Slot, taken: &Taken) -> Result<Vec<Arc<Event>>, ReadFailure> {
-        self.assignments.inner.shared.events_after((self.tenure.partition, slot), taken.record.revision).await
-    }
-
-    fn next_epoch(&self, office: &Office) -> Option<Epoch> {
-        let place = self.assignments.place(self.place)?;
-        place.lock().next_epoch(office.term)
-    }
-
     fn say(&self, message: ToOwner) {
         // Whoever has gone is noticed by what it does not say.
         let _ = self.member.line.send(message);
@@ -391,12 +283,6 @@ impl Open {
     fn is_too_slow(&self) -> bool {
         self.slow >= SLOW_BATCHES_MAX
     }
-}
-
-async fn strand_when_late(office: &Office, log: &SharedLog) -> Infallible {
-    office.opening.world.clock.sleep_until(office.now() + TAKE_BACK_TIME_MAX).await;
-    log.set_whereabouts(Whereabouts::Stranded);
-    std::future::pending().await
 }
 
 async fn becomes_true(recalled: &mut watch::Receiver<bool>) {

@@ -30,27 +30,36 @@ impl ChangesPage {
 
 /// One page of each log, at most.
 #[derive(Default)]
-pub(crate) struct ReadAhead(BTreeMap<PartitionId, ChangesPage>);
+pub(crate) struct ReadAhead {
+    pages: BTreeMap<PartitionId, ChangesPage>,
+    ends: BTreeMap<PartitionId, Revision>,
+}
 
 impl ReadAhead {
+    /// For who knows of logs that they have nothing wanted above these revisions: most of them need not be read then.
+    pub(crate) fn ending_at(ends: BTreeMap<PartitionId, Revision>) -> ReadAhead {
+        ReadAhead { pages: BTreeMap::new(), ends }
+    }
+
     /// Keeps the pages of `logs` that serve a step from this revision on. Answers the others, which are to be added.
     pub(super) fn lacking(
         &mut self,
         mut logs: BTreeSet<PartitionId>,
         from: Revision,
     ) -> BTreeSet<PartitionId> {
-        self.0.retain(|log, page| page.lasts_from(from) && logs.remove(log));
+        logs.retain(|log| self.ends.get(log).is_none_or(|end| *end >= from));
+        self.pages.retain(|log, page| page.lasts_from(from) && logs.remove(log));
         logs
     }
 
     pub(super) fn add(&mut self, log: PartitionId, page: ChangesPage) {
-        self.0.insert(log, page);
+        self.pages.insert(log, page);
     }
 
     /// The changes from `from` on as far as all logs are known, and how far that is: through `end` where all are complete, or without
     /// one as far as the longest goes.
     pub(super) fn merged(&self, from: Revision, end: Option<Revision>) -> (Vec<Change>, Revision) {
-        let pages = || self.0.values();
+        let pages = || self.pages.values();
         let known = pages().filter(|page| !page.complete).map(|page| page.through).chain(end).min();
         let through = known.or_else(|| pages().map(|page| page.through).max()).unwrap_or(Revision::NONE);
         let of_step = |change: &&Change| (from..=through).contains(&change.revision);
@@ -62,7 +71,7 @@ impl ReadAhead {
 
     /// Of each log the last slot that was passed before which everything is at or below `through`.
     pub(super) fn slots_behind(&self, through: Revision) -> impl Iterator<Item = (PartitionId, Slot)> {
-        self.0.iter().filter_map(move |(log, page)| {
+        self.pages.iter().filter_map(move |(log, page)| {
             Some((*log, page.passed.iter().rfind(|(revision, _)| *revision <= through)?.1))
         })
     }

@@ -4,10 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{PlantedBug, TaskKind, before, is_planted};
+use base::{PlantedBug, Shutdown, TaskKind, before, is_planted};
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
-use futures_util::stream::{self, StreamExt};
 use layout::log::{Epoch, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::{Identity, Leader, LeaderTimes, Reclaimed};
@@ -16,6 +15,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tracing::info;
 
 use super::loading::{Inherited, Loaded};
+use super::settling::OBJECTS_TIME_MAX;
 use super::takeover::{Lead, Taken};
 use super::{OpenFailure, Opening, Settings, Store, World};
 use crate::assignments::{Assignments, Office};
@@ -23,7 +23,7 @@ use crate::commands::Commands;
 use crate::complaints::Complaints;
 use crate::desk::Shifts;
 use crate::error::ReadFailure;
-use crate::events::LOGS_AT_ONCE_MAX;
+use crate::events::ReadAhead;
 use crate::history::History;
 use crate::leadership::LeaderLease;
 use crate::log_writer::{LogWriter, Pen};
@@ -180,14 +180,24 @@ impl Candidate {
     ///
     /// Until then the newest leader that the log names is told to whoever follows [`Store::leader`].
     pub async fn lead(self) -> Result<(), OpenFailure> {
+        self.lead_unless(Shutdown::new()).await
+    }
+
+    /// As [`Candidate::lead`], but returns without leading on `stop`. A takeover that has begun is given up in so many words: the
+    /// others would wait a lease for one that is only dropped.
+    pub async fn lead_unless(self, stop: Shutdown) -> Result<(), OpenFailure> {
         let opening = &self.opening;
         let not_before = match self.stands_off {
             Duration::ZERO => Duration::ZERO,
-            pause => opening.time_patiently().await? + pause,
+            pause => {
+                let Ok(now) = stop.or(opening.time_patiently()).await else { return Ok(()) };
+                now? + pause
+            }
         };
         loop {
-            match self.try_to_lead(not_before).await {
-                Ok((system, promoted, beats)) => {
+            match self.try_to_lead(not_before, &stop).await {
+                Ok(None) => return Ok(()),
+                Ok(Some((system, promoted, beats))) => {
                     self.start(system, promoted, &beats).await;
                     return Ok(());
                 }
@@ -208,17 +218,28 @@ impl Candidate {
         }
     }
 
+    /// `None` on `stop`.
     async fn try_to_lead(
         &self,
         not_before: Duration,
-    ) -> Result<((Taken, LogWriter), Promoted, Vec<Slot>), OpenFailure> {
+        stop: &Shutdown,
+    ) -> Result<Option<((Taken, LogWriter), Promoted, Vec<Slot>)>, OpenFailure> {
         let opening = &self.opening;
-        let lead = opening.lead(&self.replica, not_before).await?;
+        let Some(lead) = opening.lead(&self.replica, not_before, stop).await? else { return Ok(None) };
         let mut log = opening.pen(PartitionId::SYSTEM, &lead.system);
+        let promoting = stop.or(self.promote(&lead)).map(|promoted| promoted.ok().transpose());
         // Loading may take longer than a lease: others must see meanwhile that somebody is there.
-        let (promoted, beats) =
-            opening.beat_during(self.promote(&lead), &mut log, lead.system.record.epoch).await?;
-        Ok(((lead.system, log), promoted, beats))
+        match opening.beat_during(promoting, &mut log, lead.system.record.epoch).await? {
+            (Some(promoted), beats) if !stop.has_begun() => Ok(Some(((lead.system, log), promoted, beats))),
+            _ => {
+                if !lead.was_released {
+                    // The next one will not know that a leader has died, and not search the objects.
+                    opening.settle_keys(&KeyRange::all(), OBJECTS_TIME_MAX).await;
+                }
+                system::give_up(&opening.leadership, &mut log, lead.system.record.revision).await;
+                Ok(None)
+            }
+        }
     }
 
     /// Takes the user keys over at the leader's term, and makes sure that all that was done to them is known here.
@@ -233,9 +254,11 @@ impl Candidate {
         let newest = users.iter().map(|(partition, taken)| (taken.record.revision, partition.0)).max();
         let (newest, partition) = newest.ok_or(OpenFailure::Contended(PartitionId::SYSTEM.0))?;
         users.iter().for_each(|(partition, taken)| self.shared.log_ends.note(*partition, taken.slot));
+        let ends = || users.iter().map(|(partition, taken)| (*partition, taken.record.revision)).collect();
         // No further: what a later leader has begun above may still be on its way in one partition and be there in another, and
         // this process would never look for it again.
-        let revision = opening.patiently(|| self.replica.catch_up(newest)).await?;
+        let revision =
+            opening.patiently(|| self.replica.catch_up_by(newest, ReadAhead::ending_at(ends()))).await?;
         match revision == newest {
             true => Ok(Promoted { users, inherited }),
             false => Err(OpenFailure::Contended(partition)),
@@ -292,16 +315,11 @@ impl Candidate {
     /// Takes all partitions over, by their places: also those that a leader before has split off meanwhile. What is taken
     /// over is split by nobody else, so that this ends when nothing new is found.
     async fn take_over_all(&self, term: Epoch) -> Result<Vec<(PartitionId, Taken)>, OpenFailure> {
+        let epoch = Epoch::in_term(term, 0).ok_or(OpenFailure::Contended(PartitionId::SYSTEM.0))?;
         let mut users = Vec::new();
         loop {
-            let map = self.shared.map();
-            let rest = map.ids().skip(users.len());
-            let taking: Vec<_> = rest.map(|partition| self.take_over(partition, term).boxed()).collect();
-            // Each to its end, also when one fails: none leaves locks behind.
-            let taken: Vec<_> = stream::iter(taking).buffered(LOGS_AT_ONCE_MAX).collect().await;
-            for taken in taken {
-                users.push(taken?);
-            }
+            let rest = self.shared.look_up(|map| map.ids().skip(users.len()).collect());
+            users.extend(self.opening.take_over_together(rest, epoch).await?);
             if !is_planted(PlantedBug::SplitOverlooked) {
                 self.opening.patiently(|| self.rooms.look()).await?;
             }
@@ -309,16 +327,6 @@ impl Candidate {
                 return Ok(users);
             }
         }
-    }
-
-    async fn take_over(
-        &self,
-        partition: PartitionId,
-        term: Epoch,
-    ) -> Result<(PartitionId, Taken), OpenFailure> {
-        let epoch = Epoch::in_term(term, 0).ok_or(OpenFailure::Contended(partition.0))?;
-        let take_over = || self.opening.take_over(partition, Slot(0), epoch);
-        Ok((partition, self.opening.patiently(take_over).await?))
     }
 
     async fn start(self, (taken, system_log): (Taken, LogWriter), promoted: Promoted, beats: &[Slot]) {
@@ -340,6 +348,7 @@ impl Candidate {
         let office = Office {
             opening: opening.clone(),
             term,
+            term_ended: Shutdown::new(),
             numbering,
             leadership: opening.leadership.clone(),
             leases: system.clone(),
@@ -353,6 +362,7 @@ impl Candidate {
         for ((partition, _), reclaimed) in users.iter().zip(positions) {
             office.reclaim(&shared, (*partition, reclaimed), (&rooms, &map));
         }
+        let ends_term = office.term_ended.clone().begin_on_drop();
         self.assignments.lead(office);
         let spawn = &opening.world.supervisor;
         let leadership = opening.leadership.clone();
@@ -371,7 +381,11 @@ impl Candidate {
             commands: changes,
             published: shared.subscribe(),
         };
-        spawn.spawn("system sequencer", TaskKind::Essential, system_sequencer.run());
+        spawn.spawn(
+            "system sequencer",
+            TaskKind::Essential,
+            system_sequencer.run().inspect(|_| drop(ends_term)),
+        );
         opening.role.saw(opening.as_leader(term));
         opening.role.now_leads();
     }

@@ -101,14 +101,10 @@ impl Opening {
     ) -> Result<Inherited, OpenFailure> {
         let snapshot = self.snapshot().await?;
         let snapshot = snapshot.as_ref();
-        let of_users = users.iter();
-        let reading: Vec<_> = of_users
-            .map(|(partition, taken)| self.inherit_user(snapshot, *partition, taken).boxed())
-            .collect();
         // All at once: nobody can write meanwhile.
         let (owned, reclaimed, compacted, tables, trail) = tokio::join!(
-            self.check_owned(snapshot, PartitionId::SYSTEM, system),
-            stream::iter(reading).buffered(LOGS_AT_ONCE_MAX).try_collect(),
+            self.check_leading(snapshot, system),
+            self.inherit_users(snapshot, users),
             self.load_compacted(snapshot),
             self.load_tables(snapshot),
             self.load_trail(snapshot),
@@ -117,25 +113,37 @@ impl Opening {
         Ok(Inherited { reclaimed: reclaimed?, compacted: compacted?, tables: tables?, trail: trail? })
     }
 
-    async fn inherit_user(
+    /// How far each log is reclaimed, unless somebody has taken one over since: that would be in its next slot, for ever (R7).
+    async fn inherit_users(
         &self,
         snapshot: &dyn Snapshot,
-        partition: PartitionId,
-        taken: &Taken,
-    ) -> Result<Reclaimed, OpenFailure> {
-        let reclaimed = reclaimed_of(snapshot, &self.settings.space, partition);
-        let (owned, reclaimed) = tokio::join!(self.check_owned(snapshot, partition, taken), reclaimed);
-        owned?;
-        Ok(reclaimed?)
+        users: &[(PartitionId, Taken)],
+    ) -> Result<Vec<Reclaimed>, OpenFailure> {
+        let space = &self.settings.space;
+        let (next, reclaimed): (Vec<_>, Vec<_>) = users
+            .iter()
+            .map(|(partition, taken)| {
+                (space.log_key(*partition, taken.slot.next()), space.reclaimed_key(*partition))
+            })
+            .unzip();
+        let read = tokio::try_join!(snapshot.get_many(&next), snapshot.get_many(&reclaimed));
+        let (next, reclaimed) = read.map_err(ReadFailure::from)?;
+        let of_each =
+            users.iter().zip(next).zip(reclaimed).map(|(((partition, _), next), reclaimed)| {
+                match (next, reclaimed) {
+                    (Some(_), _) => Err(OpenFailure::Contended(partition.0)),
+                    (None, Some(record)) => {
+                        Ok(space.decode_reclaimed(*partition, &record).map_err(ReadFailure::from)?)
+                    }
+                    (None, None) => Ok(Reclaimed::default()),
+                }
+            });
+        of_each.collect()
     }
 
-    /// Whether nobody has taken over since.
-    async fn check_owned(
-        &self,
-        snapshot: &dyn Snapshot,
-        partition: PartitionId,
-        taken: &Taken,
-    ) -> Result<(), OpenFailure> {
+    /// Whether nobody has taken the system partition over since.
+    async fn check_leading(&self, snapshot: &dyn Snapshot, taken: &Taken) -> Result<(), OpenFailure> {
+        let partition = PartitionId::SYSTEM;
         let newest = newest_slot_from(snapshot, &self.settings.space, (partition, taken.slot)).await?;
         let (owner, epoch) = (taken.record.owner, taken.record.epoch);
         match newest {

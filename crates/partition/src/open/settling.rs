@@ -14,7 +14,7 @@ use crate::error::ReadFailure;
 
 /// For how long objects are searched for locks while nobody can write. They are nearly all of a store's regions, and a lock there holds
 /// somebody up only if its batch has reached neither the log nor the index: else that is decided by now.
-const OBJECTS_TIME_MAX: Duration = Duration::from_millis(250);
+pub(super) const OBJECTS_TIME_MAX: Duration = Duration::from_millis(250);
 
 impl Opening {
     /// Ends what other processes have begun and not ended in `spans`, dead or alive: the lock on the next slot of a log

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use base::{PlantedBug, is_planted};
+use base::{Cancelled, PlantedBug, Shutdown, before, is_planted};
 use engine::{Batch, BatchClass, CommitError, ReadError, Write};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use tokio::sync::{Mutex, oneshot};
 use tracing::{debug, info, warn};
@@ -26,6 +27,11 @@ const REFUSALS_MAX: u32 = 16;
 const REFUSED_TIME_MAX: Duration = Duration::from_secs(30);
 /// The pause after each time.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// How long each [turn](crate::Store::turn) lasts: about as long as a search for locks and a commit on TiKV.
+pub(super) const TURN: Duration = Duration::from_millis(80);
+/// The ends of so many logs are looked for at once, while nobody can write. Each look brings one slot.
+const ENDS_AT_ONCE_MAX: usize = 64;
 
 /// How long a log has been silent.
 pub(super) struct Silence {
@@ -64,33 +70,21 @@ pub(super) struct Lead {
 impl Opening {
     /// Takes the system partition over, at the next epoch, which is the term.
     ///
-    /// With a lease a whole one of silence comes before each try: after a conflict somebody is there after all. Who could
-    /// not tell what others have done must not lead: whether `replica` can be brought to the end of the log is found out
-    /// before.
-    pub(super) async fn lead(&self, replica: &Replica, not_before: Duration) -> Result<Lead, OpenFailure> {
+    /// With a lease a whole one of silence comes before each try: after a conflict somebody is there after all. `None` on a `stop`
+    /// in that time.
+    pub(super) async fn lead(
+        &self,
+        replica: &Replica,
+        not_before: Duration,
+        stop: &Shutdown,
+    ) -> Result<Option<Lead>, OpenFailure> {
         let mut tries = 0;
         loop {
             let (last, before) = match self.leadership.lease() {
-                Some(lease) => {
-                    let newest = self.await_silence(lease, not_before).await?;
-                    // It would have to wait for the end of that, while its heartbeats keep all others from leading.
-                    if replica.has_begun() {
-                        let reason = "a batch that this server has begun as an owner is still on its way";
-                        return Err(OpenFailure::Write(reason.to_owned()));
-                    }
-                    // Only now: it breaks off what a living owner has under way.
-                    // Leases too: who does not reach them would keep the lead from those who do.
-                    self.settle([self.logs(), self.settings.space.system_span()]).await?;
-                    // Before it keeps others from leading who have less to read. No further: the one that was silent may wake up before
-                    // this one leads, and not know yet what it wrote.
-                    tokio::select! {
-                        biased;
-                        caught_up = replica.catch_up_with_known(self.role.published()) => caught_up?,
-                        () = self.silence_ends(lease, newest.0) => continue,
-                    };
-                    replica.check_nothing_is_missing().await?;
-                    newest
-                }
+                Some(lease) => match stop.or(self.await_vacancy(lease, replica, not_before)).await {
+                    Ok(newest) => newest?,
+                    Err(Cancelled) => return Ok(None),
+                },
                 None if tries == TAKEOVERS_MAX => return Err(OpenFailure::Contended(PartitionId::SYSTEM.0)),
                 None => {
                     tries += 1;
@@ -99,27 +93,65 @@ impl Opening {
             };
             let (epoch, was_released) = (Epoch(before.epoch.0 + 1), before.body == Body::Released);
             if let Some(system) = self.try_take_over(PartitionId::SYSTEM, (last, before), epoch).await? {
-                return Ok(Lead { system, was_released });
+                return Ok(Some(Lead { system, was_released }));
             }
         }
     }
 
+    /// As [`Opening::await_silence`], and makes sure that `replica` can be brought to the end of the logs: who could not tell what
+    /// others have done must not lead.
+    async fn await_vacancy(
+        &self,
+        lease: LeaderLease,
+        replica: &Replica,
+        not_before: Duration,
+    ) -> Result<(Slot, LogRecord), OpenFailure> {
+        loop {
+            let newest = self.await_silence(lease, not_before).await?;
+            // It would have to wait for the end of that, while its heartbeats keep all others from leading.
+            if replica.has_begun() {
+                let reason = "a batch that this server has begun as an owner is still on its way";
+                return Err(OpenFailure::Write(reason.to_owned()));
+            }
+            // Only now: it breaks off what a living owner has under way.
+            // Leases too: who does not reach them would keep the lead from those who do.
+            self.settle([self.logs(), self.settings.space.system_span()]).await?;
+            // Before it keeps others from leading who have less to read. No further: the one that was silent may wake up before
+            // this one leads, and not know yet what it wrote.
+            tokio::select! {
+                biased;
+                caught_up = replica.catch_up_with_known(self.role.published()) => caught_up?,
+                () = self.silence_ends(lease, newest.0) => continue,
+            };
+            replica.check_nothing_is_missing().await?;
+            return Ok(newest);
+        }
+    }
+
     /// Waits until the system partition's log has been silent for a lease, or its owner has given it up, or it never had
-    /// one; and at least until `not_before`. Answers its newest slot. An engine that does not answer is asked again.
+    /// one; at least until `not_before`, and for its turn. Answers its newest slot. An engine that does not answer is asked again.
     async fn await_silence(
         &self,
         lease: LeaderLease,
         not_before: Duration,
     ) -> Result<(Slot, LogRecord), OpenFailure> {
-        let mut seen = None;
+        let clock = self.world.clock.as_ref();
+        let (mut seen, mut turn_at) = (None, None);
         loop {
             // While the setting is changed, server by server, the leader's may be longer: it answers reads for so long.
             let of_leader =
                 self.role.leader().borrow().as_ref().map_or(Duration::ZERO, |leader| leader.times.lease);
             let longer = LeaderLease { length: lease.length.max(of_leader) };
             match self.look((longer, not_before), &mut seen).await {
-                Ok(Some(newest)) => return Ok(newest),
-                Ok(None) => {}
+                Ok(Some(newest)) => {
+                    let turn_at = *turn_at.get_or_insert_with(|| clock.now() + TURN * self.role.turn());
+                    if clock.now() >= turn_at {
+                        return Ok(newest);
+                    }
+                    before(clock, turn_at, self.next_look(lease)).await;
+                    continue;
+                }
+                Ok(None) => turn_at = None,
                 Err(ReadFailure::Unavailable(error)) => debug!(error, "looking for a leader failed"),
                 Err(failure) => return Err(failure.into()),
             }
@@ -408,6 +440,36 @@ impl Opening {
         }
     }
 
+    /// As [`Opening::take_over`] for each of them, patiently; with one commit for all, unless somebody else writes meanwhile.
+    pub(super) async fn take_over_together(
+        &self,
+        partitions: Vec<PartitionId>,
+        epoch: Epoch,
+    ) -> Result<Vec<(PartitionId, Taken)>, OpenFailure> {
+        let look = |partition| async move {
+            let (last, before) = self.patiently(|| self.newest(partition, Slot(0))).await?;
+            let takeover = (before.epoch < epoch).then(|| self.behind((last, before), epoch));
+            Ok::<_, OpenFailure>((partition, last, takeover))
+        };
+        let ends: Vec<_> =
+            stream::iter(partitions).map(look).buffered(ENDS_AT_ONCE_MAX).try_collect().await?;
+        let takeovers: Vec<_> = ends
+            .iter()
+            .filter_map(|(partition, _, takeover)| Some((*partition, takeover.as_ref()?)))
+            .collect();
+        self.patiently(|| self.offer(&takeovers)).await?;
+        // Each finds that its takeover is the newest slot (R4), or writes it by itself.
+        let take_over = |(partition, last, offered): (_, _, Option<Taken>)| async move {
+            if let Some(offered) = offered.filter(|_| is_planted(PlantedBug::NoSecondLook)) {
+                return Ok((partition, offered));
+            }
+            Ok((partition, self.patiently(|| self.take_over(partition, last, epoch)).await?))
+        };
+        // Each to its end, also when one fails: none leaves locks behind.
+        let taken: Vec<_> = stream::iter(ends).map(take_over).buffered(ENDS_AT_ONCE_MAX).collect().await;
+        taken.into_iter().collect()
+    }
+
     /// Takes a partition over at `epoch`, unless somebody with this or a later one was there: then a later leader has
     /// been elected. Its log has reached `known`. Done again at the same epoch it writes nothing more.
     pub(crate) async fn take_over(
@@ -456,17 +518,33 @@ impl Opening {
         (last, before): (Slot, LogRecord),
         epoch: Epoch,
     ) -> Result<Option<Taken>, OpenFailure> {
-        let (slot, owner) = (last.next(), self.owner);
-        let record = LogRecord { epoch, owner, batch: 0, revision: before.revision, body: Body::Takeover };
-        let key = self.settings.space.log_key(partition, slot);
-        let mut batch = Batch { class: BatchClass::Urgent, ..Batch::new() };
-        batch.insert(key.clone(), self.settings.space.encode_log(&key, &record));
-        match self.world.engine.commit(batch).await {
-            Ok(()) | Err(CommitError::Conflict { .. } | CommitError::Undetermined(_)) => {}
-            Err(error) => return Err(OpenFailure::Write(error.to_string())),
+        let taken = self.behind((last, before), epoch);
+        self.offer(&[(partition, &taken)]).await?;
+        let (slot, record) = self.newest(partition, last).await?;
+        let is_newest = slot == taken.slot && record == taken.record;
+        Ok((is_newest || is_planted(PlantedBug::NoSecondLook)).then_some(taken))
+    }
+
+    /// The takeover that would follow this slot.
+    fn behind(&self, (last, before): (Slot, LogRecord), epoch: Epoch) -> Taken {
+        let (owner, revision) = (self.owner, before.revision);
+        Taken {
+            slot: last.next(),
+            record: LogRecord { epoch, owner, batch: 0, revision, body: Body::Takeover },
         }
-        let is_newest = self.newest(partition, last).await? == (slot, record.clone());
-        Ok((is_newest || is_planted(PlantedBug::NoSecondLook)).then_some(Taken { slot, record }))
+    }
+
+    /// Writes all of these takeovers, or none: only a look at the logs tells.
+    async fn offer(&self, takeovers: &[(PartitionId, &Taken)]) -> Result<(), OpenFailure> {
+        let mut batch = Batch { class: BatchClass::Urgent, ..Batch::new() };
+        for (partition, Taken { slot, record }) in takeovers {
+            let key = self.settings.space.log_key(*partition, *slot);
+            batch.insert(key.clone(), self.settings.space.encode_log(&key, record));
+        }
+        match self.world.engine.commit(batch).await {
+            Ok(()) | Err(CommitError::Conflict { .. } | CommitError::Undetermined(_)) => Ok(()),
+            Err(error) => Err(OpenFailure::Write(error.to_string())),
+        }
     }
 
     /// The newest slot of a log that has reached `known`.

@@ -1,3 +1,5 @@
+mod succession;
+
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -76,12 +78,22 @@ struct BehindLock {
 #[async_trait]
 impl Snapshot for BehindLock {
     async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.locks_to_come.clone().wait_for(|locks| *locks == 0 || key != reclaimed_key()).await.unwrap();
         self.inner.get(key).await
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        if self.has_slow_values { std::future::pending().await } else { self.inner.get_many(keys).await }
+        self.locks_to_come
+            .clone()
+            .wait_for(|locks| *locks == 0 || !keys.contains(&reclaimed_key()))
+            .await
+            .unwrap();
+        let are_values =
+            keys.iter().any(|key| *key >= KeySpace::default().object_span(&KeyRange::all()).start);
+        if self.has_slow_values && are_values {
+            std::future::pending().await
+        } else {
+            self.inner.get_many(keys).await
+        }
     }
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
@@ -348,9 +360,9 @@ async fn who_has_taken_a_log_over_catches_up_without_a_scan_over_all_of_it() {
     assert_eq!(store.keys.published(), dead.keys.published());
     let (space, scans) = (KeySpace::default(), engine.scanned_back_to.lock().clone());
     let slots = scans.iter().filter_map(|start| space.decode_log_key(start).ok());
-    let slots: Vec<_> = slots.filter(|(log, _)| *log == PartitionId::FIRST).map(|(_, slot)| slot).collect();
+    let slots: Vec<_> = slots.filter(|(log, _)| *log == PartitionId::at(1)).map(|(_, slot)| slot).collect();
     // The last but one makes sure that the takeover is the newest slot, and the last one is of the catching up.
-    assert!(matches!(slots[..], [.., takeover, last] if last == takeover && last > Slot(0)), "{slots:?}");
+    assert!(matches!(slots[..], [.., before_takeover, last] if last == before_takeover.next()), "{slots:?}");
 }
 
 #[tokio::test]

@@ -59,6 +59,15 @@ impl Round {
     }
 }
 
+/// Lets another process take over without the silence, as the last thing done in the system partition's `log`.
+pub(crate) async fn give_up(leadership: &Leadership, log: &mut LogWriter, published: Revision) {
+    if leadership.release()
+        && let Err(error) = log.append(published, Body::Released, BatchClass::Urgent, Vec::new).await
+    {
+        warn!(?error, "the store is not given up in so many words; others will wait for the lease");
+    }
+}
+
 impl SystemSequencer {
     /// Runs until every sender of commands is gone, or the partition is given up or lost.
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
@@ -72,7 +81,8 @@ impl SystemSequencer {
                 return Err(lost);
             }
         }
-        self.give_up().await;
+        let published = self.revision();
+        give_up(&self.leadership, &mut self.log, published).await;
         Ok(())
     }
 
@@ -99,17 +109,6 @@ impl SystemSequencer {
     /// What each record names: who does not hear from this process may follow the logs so far (ADR 0039).
     fn revision(&self) -> Revision {
         *self.published.borrow()
-    }
-
-    /// Lets another process take over without the silence, as the last thing done.
-    async fn give_up(&mut self) {
-        if self.leadership.release() {
-            let released =
-                self.log.append(self.revision(), Body::Released, BatchClass::Urgent, Vec::new).await;
-            if let Err(error) = released {
-                warn!(error = ?error, "the store is not given up in so many words; others will wait for the lease");
-            }
-        }
     }
 
     /// Tells those who still wait that nothing of theirs was begun.

@@ -10,6 +10,7 @@ mod faults;
 mod histories;
 mod import;
 mod leases;
+mod leaving;
 mod log_reader;
 mod long_histories;
 mod migration;

@@ -213,7 +213,7 @@ async fn a_batch_that_the_leader_has_found_by_itself_is_answered() {
 }
 
 /// The world of a process whose clock moves as the test says.
-fn world(engine: Arc<dyn Engine>, clock: Arc<ManualClock>, seed: u64) -> World {
+pub fn world(engine: Arc<dyn Engine>, clock: Arc<ManualClock>, seed: u64) -> World {
     let random = Arc::new(SeededRandom::new(seed));
     World { engine, clock, random, supervisor: Supervisor::new(Shutdown::new()) }
 }
@@ -234,7 +234,7 @@ fn way_to(engine: Arc<MemoryEngine>, clock: &Arc<ManualClock>) -> Arc<FaultEngin
 }
 
 /// Lets everybody do what there is to do, again and again while so much time passes.
-async fn pass(clock: &ManualClock, length: Duration) {
+pub async fn pass(clock: &ManualClock, length: Duration) {
     let end = clock.now() + length;
     settle().await;
     while clock.now() < end {

@@ -70,10 +70,10 @@ async fn a_write_is_answered_before_an_earlier_one_elsewhere_and_a_read_waits_fo
 async fn a_log_that_is_stuck_holds_up_the_others_before_they_fill_the_memory() {
     let machine = Machine::start(halves(retentive())).await;
     let hold = machine.engine.hold_next_commit();
-    let large = "x".repeat(8 << 20);
+    let large = "x".repeat(partition::UNSHOWN_BYTES_MAX / 8);
     tokio::join!(machine.put("a", "1"), async {
         hold.reached().await;
-        // A little more than 64 MiB, with their keys.
+        // A little more than the bound, with their keys.
         for _ in 0..8 {
             machine.put("z", &large).await;
         }

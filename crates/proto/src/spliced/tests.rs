@@ -260,7 +260,10 @@ fn a_followed_batch_has_the_bytes_of_its_plain_twin() {
     });
     let member = Some(peer::Member { name: "a".to_owned(), ..peer::Member::default() });
     check(&peer::FollowResponse { follow_instead: member.clone(), ..Default::default() });
-    let owners = Some(peer::Owners { owners: vec![peer::Owner { partition: 3, member }], partitions: 4 });
+    let owners = Some(peer::Owners {
+        owners: vec![peer::Owner { partition: 3, member, more_partitions: vec![1] }],
+        partitions: 4,
+    });
     check(&peer::FollowResponse { compacted: Some(5), published: Some(7), owners, ..Default::default() });
 }
 

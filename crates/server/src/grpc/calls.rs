@@ -20,7 +20,7 @@ use crate::peer::forward::{
     Forwarded, Forwarding, body_bytes_max, forwarded_service, is_endless, is_forwarded, is_keyed,
 };
 use crate::peer::packed::ForMembers;
-use crate::peer::{Peers, caller};
+use crate::peer::{Peers, caller, not_leading};
 use crate::trace::Traces;
 
 /// See the module.
@@ -94,6 +94,8 @@ impl Calls {
         if let Some(refusal) = peers.refusal_of(path, request.headers()) {
             return refusal;
         }
+        // A call that comes together with others has not kept it yet.
+        let Some(_lead) = self.backend.hand_over.keep_lead() else { return not_leading() };
         match leads_owners(path, peers) {
             true => self.forwarding(peers).carry_out_or_pass_on(service, request).await,
             false => answered(self.services.call(service, request).await),

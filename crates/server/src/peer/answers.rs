@@ -21,7 +21,7 @@ pub(crate) fn elsewhere() -> Status {
 }
 
 /// The answer of one who does not lead, and has done nothing.
-pub(super) fn not_leading() -> Response<Body> {
+pub(crate) fn not_leading() -> Response<Body> {
     let mut response = Status::unavailable("this member does not lead").into_http();
     response.headers_mut().insert(NOT_LEADING, HeaderValue::from_static("1"));
     response

@@ -166,10 +166,9 @@ impl Balance {
     }
 
     fn table(&self, owners: &[Option<Incarnation>]) -> Table {
-        let members = self.members();
-        let member_of =
-            |owner: &Incarnation| members.iter().find(|member| member.incarnation == owner.0).cloned();
-        owners.iter().map(|owner| owner.as_ref().and_then(member_of)).collect()
+        let members: BTreeMap<_, _> =
+            self.members().into_iter().map(|member| (member.incarnation, Arc::new(member))).collect();
+        owners.iter().map(|owner| members.get(&owner.as_ref()?.0).cloned()).collect()
     }
 
     /// Tells everybody who owns what.

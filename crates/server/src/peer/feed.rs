@@ -17,9 +17,9 @@ use tokio::sync::{Notify, watch};
 
 use super::convert::batch_to_wire;
 
-/// What one follower was not sent yet weighs at most so much: then it is cut off, and has to catch up. A
-/// second of writes at full speed.
-const FEED_BYTES_MAX: usize = 32 << 20;
+/// What one follower was not sent yet weighs at most so much: then it is cut off, and has to catch up. Well above what is published at
+/// one stroke when a stuck batch ends, which would else cut all of them off. They share these bytes.
+const FEED_BYTES_MAX: usize = 2 * partition::UNSHOWN_BYTES_MAX;
 /// How many follow one process, before it sends who comes next to one of them. Each costs it a message for each batch; and
 /// each level of them costs those below it the time that a message takes. A thousand members are three levels.
 const FED_MAX: usize = 8;
@@ -27,7 +27,7 @@ const FED_MAX: usize = 8;
 /// many as there can be members.
 const FEEDS_MAX: usize = 1024;
 /// Who was sent to so many others in vain is not sent to another one.
-const IN_VAIN_MAX: usize = 2;
+pub(super) const IN_VAIN_MAX: usize = 2;
 /// What an item weighs beside what is encoded in it.
 const ITEM_BYTES: usize = 64;
 
@@ -44,6 +44,7 @@ struct State {
     feeds: Vec<Arc<Shared>>,
     /// How often somebody was sent to another one: to each of them in turn.
     sent_on: usize,
+    is_closed: bool,
 }
 
 struct Shared {
@@ -56,7 +57,7 @@ struct Shared {
 struct Queue {
     items: VecDeque<FollowResponse>,
     bytes: usize,
-    /// Nothing comes any more: what was in the queue is thrown away.
+    /// Nothing comes behind the items.
     end: Option<FeedEnd>,
 }
 
@@ -79,7 +80,7 @@ pub(crate) enum Subscribed {
     Instead(Member),
     /// There is no room for another one.
     Full,
-    /// This process follows nobody.
+    /// This process follows nobody, or stops.
     NothingToPassOn,
 }
 
@@ -98,6 +99,9 @@ pub(crate) enum FeedEnd {
     /// It heard what this process passes on, which has lost whom it follows.
     #[error("there is nothing to pass on any more")]
     NothingToPassOn,
+    /// This process stops.
+    #[error("this server stops")]
+    Closed,
 }
 
 /// While this lives, what this process hears is passed on.
@@ -107,7 +111,7 @@ impl Feeds {
     /// Feeds who wants to follow, or says who does.
     pub(crate) fn subscribe(self: &Arc<Feeds>, by: Subscriber) -> Subscribed {
         let mut state = self.state.lock();
-        if by.passed_on && !*self.passes_on.borrow() {
+        if state.is_closed || by.passed_on && !*self.passes_on.borrow() {
             return Subscribed::NothingToPassOn;
         }
         if state.feeds.len() >= FED_MAX
@@ -121,6 +125,13 @@ impl Feeds {
         let shared = Arc::new(Shared { by, queue: Mutex::default(), filled: Notify::new() });
         state.feeds.push(shared.clone());
         Subscribed::Feed(Feed { feeds: self.clone(), shared })
+    }
+
+    /// Ends all feeds behind what they have been handed, and begins no more.
+    pub(crate) fn close(&self) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.feeds.iter().for_each(|feed| feed.end(FeedEnd::Closed));
     }
 
     /// How many follow.
@@ -179,9 +190,15 @@ impl Drop for PassesOn {
         let state = feeds.state.lock();
         feeds.passes_on.send_replace(false);
         for feed in state.feeds.iter().filter(|feed| feed.by.passed_on) {
-            feed.queue.lock().end(FeedEnd::NothingToPassOn);
-            feed.filled.notify_one();
+            feed.end(FeedEnd::NothingToPassOn);
         }
+    }
+}
+
+impl Shared {
+    fn end(&self, end: FeedEnd) {
+        self.queue.lock().end.get_or_insert(end);
+        self.filled.notify_one();
     }
 }
 
@@ -194,13 +211,8 @@ impl Queue {
         self.items.push_back(item);
         // One alone is sent, however large it is.
         if self.bytes > FEED_BYTES_MAX && self.items.len() > 1 {
-            self.end(FeedEnd::FellBehind);
+            *self = Queue { end: Some(FeedEnd::FellBehind), ..Queue::default() };
         }
-    }
-
-    fn end(&mut self, end: FeedEnd) {
-        let end = self.end.unwrap_or(end);
-        *self = Queue { end: Some(end), ..Queue::default() };
     }
 }
 
@@ -214,12 +226,12 @@ impl Feed {
         loop {
             {
                 let mut queue = self.shared.queue.lock();
-                if let Some(end) = queue.end {
-                    return Err(end);
-                }
                 if let Some(item) = queue.items.pop_front() {
                     queue.bytes -= weight(&item);
                     return Ok(item);
+                }
+                if let Some(end) = queue.end {
+                    return Err(end);
                 }
             }
             self.shared.filled.notified().await;
@@ -310,7 +322,7 @@ mod tests {
         let (mut slow, mut quick) =
             (feed(&feeds, Subscriber::default()), feed(&feeds, Subscriber::default()));
         for revision in 2..40 {
-            feeds.published(&batch(revision, 1 << 20));
+            feeds.published(&batch(revision, FEED_BYTES_MAX / 32));
             quick.next().await.unwrap();
         }
         assert_eq!(slow.next().await, Err(FeedEnd::FellBehind));
@@ -380,11 +392,25 @@ mod tests {
         feeds.passing_on().await;
         let (mut hears, mut follows) = (feed(&feeds, passed_on()), feed(&feeds, member("b")));
         feeds.published(&batch(2, 10));
-        assert!(hears.next().await.is_ok() && follows.next().await.is_ok());
         drop(passes_on);
+        assert!(hears.next().await.is_ok() && follows.next().await.is_ok());
         feeds.published(&batch(3, 10));
         assert_eq!(hears.next().await, Err(FeedEnd::NothingToPassOn));
         assert!(follows.next().await.is_ok());
         assert!(matches!(feeds.subscribe(passed_on()), Subscribed::NothingToPassOn));
+    }
+
+    #[tokio::test]
+    async fn all_that_a_stuck_batch_has_held_up_is_sent_and_only_then_the_end() {
+        let feeds = Arc::new(Feeds::default());
+        let mut feed = feed(&feeds, Subscriber::default());
+        // Each partition may have had one more on its way.
+        (2..14).for_each(|revision| feeds.published(&batch(revision, partition::UNSHOWN_BYTES_MAX / 8)));
+        feeds.close();
+        for _ in 2..14 {
+            feed.next().await.unwrap();
+        }
+        assert_eq!(feed.next().await, Err(FeedEnd::Closed));
+        assert!(matches!(feeds.subscribe(Subscriber::default()), Subscribed::NothingToPassOn));
     }
 }

@@ -7,10 +7,9 @@ use std::convert::Infallible;
 use std::error::Error as _;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use base::{Clock, Shutdown};
+use base::{Clock, Shutdown, before};
 use fleet::{LinkSettings, Member};
 use model::Revision;
 use partition::{Applied, Leader, ReadFailure, Replica, Store};
@@ -28,20 +27,15 @@ use super::owners::Owners;
 use super::{Connection, Heard, Link};
 use crate::metrics::FleetMetrics;
 use lag::Lag;
-use upstream::NotBegun;
+use upstream::{NotBegun, Upstream};
 
 /// The pause before a stream that broke is made again: doubled each time, up to the maximum.
 const AGAIN_AFTER_MIN: Duration = Duration::from_millis(10);
 const AGAIN_AFTER_MAX: Duration = Duration::from_millis(200);
-/// After a leader's stream has ended the log is looked at so often, in case that the leader has given up.
-const LOOKS_MAX: u32 = 100;
-/// And the pause between two of these looks.
+/// After a leader's stream has ended the log is looked at more often for so long, in case that the leader has given up.
+const LOOKING_TIME_MAX: Duration = Duration::from_secs(1);
+/// The pause between two of these looks, and so much more for each [turn](Store::turn) that others have first.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
-/// One member after the other begins to look, so that they do not take over at the same time, in each other's way. About
-/// as long as a takeover.
-const LOOK_TURN: Duration = Duration::from_millis(80);
-/// Whoever comes later does not wait longer: the others may be dead.
-const LOOK_TURNS_MAX: u32 = 4;
 /// A batch may wait so long for what this process has begun itself; then those who hear of it here hear nothing any more, and look
 /// for somebody else.
 const HELD_UP_TIME_MAX: Duration = Duration::from_secs(5);
@@ -94,8 +88,6 @@ pub(crate) struct Following {
     pub(crate) patience: Duration,
     /// How often they are read from then on.
     pub(crate) interval: Duration,
-    /// How many other members are before this one in the leader's list, itself left out.
-    pub(crate) rank: Arc<AtomicU32>,
     /// Becomes true while this process cannot take what it hears, because it does not get done with something of its own, or cannot
     /// read what it has missed: perhaps it alone does not reach the engine.
     pub(crate) held_up: watch::Sender<bool>,
@@ -179,7 +171,9 @@ impl Following {
         let (mut late, mut lag) = (None, Lag::default());
         let mut was_passed_on = false;
         loop {
-            let Some(connection) = link.connection() else {
+            // That with the leader before is there until the next one is made.
+            let Some(connection) = link.connection().filter(|with| with.peer.term >= self.store.term())
+            else {
                 link.changed().await;
                 continue;
             };
@@ -187,7 +181,7 @@ impl Following {
             // Not both: the leader sends to whoever names a few itself, for as long as that stream lasts.
             let late_alone = late.iter().filter(|_| in_vain.is_empty());
             let avoided: Vec<String> = in_vain.iter().chain(late_alone).cloned().collect();
-            let end = match self.follow_one(connection, &mut link, (&avoided, begun), &mut lag).await {
+            let end = match self.follow_one(connection, (&avoided, begun), &mut lag).await {
                 Ok(end) => end,
                 Err(lost) => return lost,
             };
@@ -199,7 +193,7 @@ impl Following {
                 again_after = AGAIN_AFTER_MIN;
                 in_vain.clear();
             }
-            // What was passed on ends also when the leader gives up. Then that one says so.
+            // What was passed on ends also when the leader gives up. Then that one has gone, or says so.
             let may_have_given_up = std::mem::take(&mut was_passed_on);
             match end {
                 End::Changed => continue,
@@ -214,6 +208,7 @@ impl Following {
                     info!(reason, "the leader's stream is not followed any more");
                     self.look_for_another(term, id).await;
                 }
+                End::NotPassedOn(..) if link.connection().is_none() => self.look_for_another(term, id).await,
                 End::NotPassedOn(member, reason) => {
                     info!(member, reason, "a member passes on nothing: the leader is asked for another one");
                     in_vain.push(member);
@@ -237,44 +232,51 @@ impl Following {
     async fn follow_one(
         &self,
         connection: Connection,
-        link: &mut Link,
         (in_vain, begun): (&[String], &watch::Sender<Option<Duration>>),
         lag: &mut Lag,
     ) -> Result<End, Lost> {
-        let id = connection.id;
-        let leader = connection.peer.name.clone();
-        let mut upstream = match self.begin(connection, in_vain).await {
+        let upstream = match self.begin(connection.clone(), in_vain).await {
             Ok(upstream) => upstream,
             Err(NotBegun::ByLeader(reason)) => return Ok(End::NotBegun(reason)),
             Err(NotBegun::ByMember(member, reason)) => return Ok(End::NotPassedOn(member, reason)),
         };
         begun.send_replace(Some(self.clock.now()));
-        lag.begin();
-        let passed_on_by = upstream.passed_on_by.clone();
-        let broken = |reason: String| match passed_on_by.clone() {
-            Some(member) => End::NotPassedOn(member, reason),
-            None => End::Broken(reason),
+        // The one is followed until the other has begun.
+        let relief = tokio::select! {
+            biased;
+            relief = self.relief(connection.clone(), in_vain) => relief,
+            end = self.take_all(upstream, &connection, lag) => return end,
         };
+        self.take_all(relief, &connection, lag).await
+    }
+
+    /// Takes what a stream brings, and passes it on, while the one leads that it was asked of over `connection`. Cancel-safe.
+    async fn take_all(
+        &self,
+        mut upstream: Upstream,
+        connection: &Connection,
+        lag: &mut Lag,
+    ) -> Result<End, Lost> {
+        let mut superseded = pin!(self.superseded(connection.peer.term, connection.id));
+        let (leader, passed_on_by) = (&connection.peer.name, upstream.passed_on_by.clone());
+        lag.begin();
         let replica = self.store.replica();
         info!(leader, passed_on_by, revision = replica.position().get(), "following the leader");
         let (mut passes_on, mut published) = (None, None);
         loop {
             let item = tokio::select! {
                 biased;
-                () = link.changed() => match link.connection() {
-                    Some(now) if now.id == id => continue,
-                    _ => return Ok(End::Changed),
-                },
+                () = &mut superseded => return Ok(End::Changed),
                 item = upstream.next(self, lag) => item,
             };
             let item = match item {
                 Ok(Some(item)) => item,
-                Ok(None) => return Ok(broken("it has ended".to_owned())),
+                Ok(None) => return Ok(upstream.broken("it has ended".to_owned())),
                 Err(status) if says_too_slow(&status) => return Ok(End::FellBehind),
                 Err(status) => {
                     return Ok(match passed_on_by.clone().filter(|_| lag.is_late()) {
                         Some(member) => End::TooLate(member),
-                        None => broken(format!("{}: {}", status.code(), status.message())),
+                        None => upstream.broken(format!("{}: {}", status.code(), status.message())),
                     });
                 }
             };
@@ -292,7 +294,7 @@ impl Following {
             };
             if let Err(reason) = taken? {
                 warn!(leader, passed_on_by, reason, "the leader's stream cannot be used");
-                return Ok(broken(reason));
+                return Ok(upstream.broken(reason));
             }
             // Whoever is fed here is told that this process's position is published. What it has loaded may lie above that, with
             // something below still on its way: the other one would read the logs without it, and never look there again.
@@ -388,21 +390,29 @@ impl Following {
     /// The leader of `term` may have given up: whoever sees it first leads next, so the log is looked at more often for a while.
     /// Unless there is a connection after the `broken` one: who stops takes none.
     async fn look_for_another(&self, term: u64, broken: u64) {
-        let (mut leader, mut link) = (self.store.leader(), self.link.clone());
-        let mut connected_anew = pin!(async {
-            while link.connection().is_none_or(|now| now.id == broken) {
-                link.changed().await;
+        let pause = LOOK_PAUSE * (1 + self.store.turn());
+        let late = self.clock.now() + LOOKING_TIME_MAX;
+        let mut superseded = pin!(self.superseded(term, broken));
+        while self.clock.now() < late {
+            let is_over = before(self.clock.as_ref(), self.clock.now() + pause, &mut superseded).await;
+            // Also then: a new connection may be with another process at that address.
+            self.store.look_now();
+            if is_over.is_some() {
+                return;
             }
-        });
+        }
+    }
+
+    /// Completes when the leader of `term` has a successor, or there is another `connection` with it. Not when there is none: one
+    /// that stops takes no new calls, and goes on with its streams.
+    async fn superseded(&self, term: u64, connection: u64) {
+        let (mut leader, mut link) = (self.store.leader(), self.link.clone());
         let is_later = |leader: &Option<Leader>| leader.as_ref().is_some_and(|leader| leader.epoch.0 > term);
-        let turn = self.rank.load(Ordering::Relaxed).min(LOOK_TURNS_MAX);
-        for pause in std::iter::once(LOOK_TURN * turn).chain((1..LOOKS_MAX).map(|_| LOOK_PAUSE)) {
+        while link.connection().is_none_or(|now| now.id == connection) {
             tokio::select! {
                 biased;
                 _ = leader.wait_for(is_later) => return,
-                // It may be with another process at that address.
-                () = &mut connected_anew => return self.store.look_now(),
-                () = self.clock.sleep_until(self.clock.now() + pause) => self.store.look_now(),
+                () = link.changed() => {}
             }
         }
     }

@@ -67,6 +67,8 @@ pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 /// A stream between members on which partitions are assigned.
 pub(crate) const OWN: &str = "/orlop.peer.v1.Peer/Own";
+/// A stream between members of what is published.
+pub(crate) const FOLLOW: &str = "/orlop.peer.v1.Peer/Follow";
 /// A stream between members on which calls go together.
 pub(crate) const CARRY_OUT: &str = "/orlop.peer.v1.Peer/CarryOut";
 /// May take long: it can wait until what was compacted is gone.
@@ -111,8 +113,7 @@ pub(crate) fn is_keyed(path: &str) -> bool {
 
 /// Whether a call between members lasts for as long as they like.
 pub(crate) fn is_endless(path: &str) -> bool {
-    [KEEP_ALIVE, "/orlop.peer.v1.Peer/Follow", "/orlop.peer.v1.Peer/ConfirmEach", OWN, CARRY_OUT]
-        .contains(&path)
+    [KEEP_ALIVE, FOLLOW, "/orlop.peer.v1.Peer/ConfirmEach", OWN, CARRY_OUT].contains(&path)
 }
 
 /// Carries calls out in this process.

@@ -4,13 +4,13 @@ mod complaining;
 mod probing;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::{Clock, Shutdown};
 use engine::Engine;
 use fleet::{Member, Refused};
-use partition::System;
+use partition::{Store, System};
 use proto::peer::{JoinRequest, JoinResponse, Refusal};
 use thiserror::Error;
 use tracing::{debug, info, warn};
@@ -112,29 +112,23 @@ impl WrongCluster {
 
 pub(crate) struct Heartbeat {
     peers: Arc<Peers>,
-    system: System,
+    store: Store,
     clock: Arc<dyn Clock>,
     wrong_cluster: Option<WrongCluster>,
-    /// Where this member stands in the leader's list, for [`super::follow::Following`].
-    rank: Arc<AtomicU32>,
     /// The leader has answered, for [`Complaining`].
     reached: Arc<AtomicBool>,
 }
 
 impl Heartbeat {
-    pub(crate) fn new(
-        (peers, system): (Arc<Peers>, System),
-        clock: Arc<dyn Clock>,
-        rank: Arc<AtomicU32>,
-    ) -> Heartbeat {
-        Heartbeat { peers, system, clock, wrong_cluster: None, rank, reached: Arc::default() }
+    pub(crate) fn new(peers: Arc<Peers>, store: Store, clock: Arc<dyn Clock>) -> Heartbeat {
+        Heartbeat { peers, store, clock, wrong_cluster: None, reached: Arc::default() }
     }
 
     pub(crate) async fn run(mut self, engine: Arc<dyn Engine>, shutdown: Shutdown) -> Result<(), Left> {
         let probing = Probing { peers: self.peers.clone(), engine, clock: self.clock.clone() };
         let complaining = Complaining {
             peers: self.peers.clone(),
-            system: self.system.clone(),
+            system: self.store.system.clone(),
             clock: self.clock.clone(),
             reached: self.reached.clone(),
         };
@@ -195,14 +189,13 @@ impl Heartbeat {
             Ok(JoinResponse { refusal, cluster_id, members, alarms, protocol, protocol_oldest, .. }) => {
                 let id = fleet::member_id(self.peers.cluster_id, &leader.name);
                 self.peers.metrics.round_trip(id, self.clock.now().saturating_sub(begun));
-                let own = &self.peers.own.name;
-                let before = members.iter().filter(|member| member.name != leader.name && member.name < *own);
-                self.rank.store(u32::try_from(before.count()).unwrap_or(u32::MAX), Ordering::Relaxed);
                 let refusal = Refusal::try_from(refusal).unwrap_or(Refusal::NotLeading);
                 self.peers.standing.note_answer(refusal == Refusal::None);
                 if refusal == Refusal::None {
+                    let is_before = |name: &String| *name != leader.name && *name < self.peers.own.name;
+                    self.store.stand_behind(members.iter().filter(|member| is_before(&member.name)).count());
                     self.reached.store(true, Ordering::Relaxed);
-                    hear_of(&self.system, alarms);
+                    hear_of(&self.store.system, alarms);
                 }
                 if refusal == Refusal::OtherProtocol {
                     let leaders = Spoken { version: protocol, oldest: protocol_oldest };

@@ -1,6 +1,7 @@
 //! Who owns which partition, and the connections to those who do.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::sync::Arc;
 
 use base::Shutdown;
@@ -18,7 +19,7 @@ use super::convert::{member_from_wire, member_to_wire};
 use super::remote::MemberLink;
 
 /// Who owns each partition, by its place; none for the leader, and where that is not known.
-pub(crate) type Table = Arc<[Option<Member>]>;
+pub(crate) type Table = Arc<[Option<Arc<Member>>]>;
 
 /// See the module.
 pub(crate) struct Owners {
@@ -95,7 +96,7 @@ impl Owners {
 
     /// Takes note of who owns what.
     pub(crate) fn set(&self, table: Table) {
-        let others = || table.iter().flatten().filter(|owner| owner.incarnation != self.own);
+        let others = || table.iter().flatten().map(Arc::as_ref).filter(|owner| owner.incarnation != self.own);
         let mut links = self.links.lock();
         links.owners = others().map(|owner| owner.incarnation).collect();
         links.renew(others(), |owner| self.connect(owner));
@@ -105,9 +106,11 @@ impl Owners {
 
     /// Takes note of what the leader says.
     pub(crate) fn heard(&self, wire::Owners { owners, partitions }: wire::Owners) {
-        let mut said: BTreeMap<usize, Member> = BTreeMap::new();
-        for wire::Owner { partition, member } in owners {
-            said.insert(PartitionId(partition).place(), member_from_wire(member.unwrap_or_default()));
+        let mut said = BTreeMap::new();
+        for wire::Owner { partition, member, more_partitions } in owners {
+            let member = Arc::new(member_from_wire(member.unwrap_or_default()));
+            let owned = once(partition).chain(more_partitions);
+            said.extend(owned.map(|partition| (PartitionId(partition).place(), member.clone())));
         }
         // A member of an earlier version does not say how many there are.
         let owned = said.keys().next_back().map_or(0, |last| last + 1);
@@ -124,13 +127,52 @@ impl Owners {
     /// What is known, for other members: an encoded `orlop.peer.v1.Owners`.
     pub(crate) fn encoded(&self) -> Bytes {
         let table = self.table();
-        let owner = |(place, owner): (usize, &Option<Member>)| {
-            let member = Some(member_to_wire(owner.clone()?));
-            Some(wire::Owner { partition: PartitionId::at(place).0, member })
-        };
-        let owners = table.iter().enumerate().filter_map(owner).collect();
+        // Each member once: all servers read this whenever a partition moves.
+        let mut owners = BTreeMap::<u128, wire::Owner>::new();
+        for (place, owner) in table.iter().enumerate() {
+            let (Some(owner), PartitionId(partition)) = (owner, PartitionId::at(place)) else { continue };
+            let first = || wire::Owner {
+                partition,
+                member: Some(member_to_wire(Member::clone(owner))),
+                more_partitions: Vec::new(),
+            };
+            owners
+                .entry(owner.incarnation)
+                .and_modify(|of| of.more_partitions.push(partition))
+                .or_insert_with(first);
+        }
+        let owners = owners.into_values().collect();
         wire::Owners { owners, partitions: u32::try_from(table.len()).unwrap_or(u32::MAX) }
             .encode_to_vec()
             .into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::{ManualClock, Supervisor};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_partition_takes_a_few_bytes_to_be_told_and_each_owner_is_told_once() {
+        let shutdown = Shutdown::new();
+        let settings = LinkSettings {
+            cluster_id: 7,
+            clock: Arc::new(ManualClock::default()),
+            supervisor: Supervisor::new(shutdown.clone()),
+            keepalive: std::time::Duration::from_secs(60),
+            secure: None,
+        };
+        let [leader, other] = [0, 1].map(|own| Owners::new(own, settings.clone(), shutdown.clone()));
+        let member = |incarnation| Member {
+            incarnation,
+            name: "x".repeat(100),
+            ..member_from_wire(Default::default())
+        };
+        leader.set((0..1001).map(|place| (place % 4 > 0).then(|| Arc::new(member(place % 4)))).collect());
+        other.heard(wire::Owners::decode(leader.encoded()).unwrap());
+        assert_eq!(other.table(), leader.table());
+        assert!(leader.encoded().len() < 2000);
     }
 }

@@ -242,13 +242,17 @@ impl Peer for PeerService {
         let Hello { cluster_id, member } =
             hello.ok_or_else(|| Status::invalid_argument("the first message has to say who speaks"))?;
         self.check(cluster_id).await?;
+        let lead = self.backend.hand_over.keep_lead().ok_or_else(|| status_of(&answers::not_leading()))?;
         let member = member_from_wire(member.unwrap_or_default());
         info!(member = member.name, "a member can own partitions");
         let (to_member, mut from_here) = mpsc::unbounded_channel();
         let serving = serve_owner(self.clone(), member, said, to_member);
         let supervisor = &self.backend.supervisor;
         supervisor.spawn("owner", TaskKind::Request, super::forever(serving));
-        let items = stream::poll_fn(move |context| from_here.poll_recv(context));
+        let items = stream::poll_fn(move |context| {
+            let _until_its_last_tenure_has_ended = &lead;
+            from_here.poll_recv(context)
+        });
         Ok(Response::new(items.map(|message| Ok(to_owner_to_wire(message))).boxed()))
     }
 
@@ -273,7 +277,7 @@ fn status_of(response: &HttpResponse<Body>) -> Status {
 }
 
 fn nothing_to_pass_on() -> Status {
-    Status::unavailable("this server follows nobody, and has nothing to pass on")
+    Status::unavailable("this server follows nobody or stops, and has nothing to pass on")
 }
 
 /// The batches that lead from one position to a later one, as far as recent history has them: the follower would else read the log of every
@@ -292,14 +296,11 @@ fn items_of(feed: Feed, name: String) -> impl Stream<Item = Result<FollowRespons
         let (mut feed, name) = state?;
         match feed.next().await {
             Ok(item) => Some((Ok(item), Some((feed, name)))),
-            Err(end) => {
+            Err(end @ FeedEnd::FellBehind) => {
                 warn!(member = name, reason = %end, "a member follows no more");
-                let status = match end {
-                    FeedEnd::FellBehind => Status::resource_exhausted,
-                    FeedEnd::NothingToPassOn => Status::unavailable,
-                };
-                Some((Err(status(end.to_string())), None))
+                Some((Err(Status::resource_exhausted(end.to_string())), None))
             }
+            Err(end) => Some((Err(Status::unavailable(end.to_string())), None)),
         }
     })
 }

@@ -13,7 +13,7 @@ const PARTITION_WEIGHT: u64 = 1000;
 /// After a move the fuller of the two members must have less than before by one part in so many of what moved: rates change
 /// all the time.
 const GAIN_MIN_ONE_IN: u64 = 4;
-/// One partition in so many moves at a time, and one at least: nobody writes it meanwhile, but a new leader has all of them.
+/// One partition in so many moves at a time, and at least one for each member: nobody writes it meanwhile, but a new leader has all of them.
 const MOVING_ONE_IN: usize = 32;
 
 /// A member; `None` is the leader.
@@ -54,7 +54,7 @@ pub(super) fn weighed(owners: &[Owner], rates: &Rates) -> impl Iterator<Item = P
 
 /// What should move now, each by its place. Nothing when no move makes it more even among `members` and the leader.
 pub(super) fn next_moves(mut partitions: Vec<Partition>, members: &[Incarnation]) -> Vec<(usize, Owner)> {
-    let count = partitions.len().div_ceil(MOVING_ONE_IN);
+    let count = partitions.len().div_ceil(MOVING_ONE_IN).max(members.len());
     let next = || {
         let (place, owner) = next_move(&partitions, members)?;
         let moved = partitions.get_mut(place)?;
@@ -218,9 +218,9 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_partitions_are_spread_in_as_many_turns_as_thirty() {
-        let turns = |count| settle(&mut vec![IDLE; count], &members(9)).1;
-        assert_eq!((turns(30), turns(1000)), (27, 29));
+    fn spreading_takes_a_turn_for_each_partition_of_a_member_and_some_thirty_at_most() {
+        let turns = |count, others| settle(&mut vec![IDLE; count], &members(others)).1;
+        assert_eq!([turns(30, 9), turns(512, 63), turns(1000, 9)], [3, 8, 29]);
     }
 
     #[test]

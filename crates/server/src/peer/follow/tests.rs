@@ -20,10 +20,12 @@ use tonic::{Request, Response, Streaming};
 use tower::util::MapResponseLayer;
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use crate::metrics::Metrics;
 use crate::peer::convert::member_to_wire;
+use crate::peer::feed::{FeedEnd, Subscribed, Subscriber};
 use crate::peer::standing::Standing;
 
 /// Who passes on what the leader publishes, in the order in which the leader names them.
@@ -41,6 +43,8 @@ struct Source {
     /// Whom the leader sends others to.
     members: Vec<Member>,
     published: Revision,
+    /// Whether a member has anything to pass on.
+    is_ready: Arc<AtomicBool>,
     /// Ends what was passed on.
     breaks: Shutdown,
     asked: mpsc::UnboundedSender<Asked>,
@@ -54,6 +58,9 @@ impl peer_server::Peer for Source {
         let in_vain = request.into_inner().in_vain;
         let instead = self.members.iter().find(|member| !in_vain.contains(&member.name));
         self.asked.send((self.name, in_vain.clone())).unwrap();
+        if self.members.is_empty() && !self.is_ready.load(Ordering::SeqCst) {
+            return Err(Status::unavailable("nothing to pass on"));
+        }
         let items = match instead {
             Some(instead) => {
                 let follow_instead = Some(member_to_wire(instead.clone()));
@@ -137,6 +144,7 @@ struct Follows {
     clock: ManualClock,
     engine: Arc<FaultEngine>,
     asked: mpsc::UnboundedReceiver<Asked>,
+    members_are_ready: Arc<AtomicBool>,
     /// Ends what is followed.
     breaks: Shutdown,
     _leader: watch::Sender<Option<Peer>>,
@@ -161,10 +169,10 @@ impl Follows {
     ) -> Follows {
         let (clock, supervisor) = (ManualClock::default(), Supervisor::new(Shutdown::new()));
         let (sender, asked) = mpsc::unbounded_channel();
-        let breaks = Shutdown::new();
+        let (breaks, members_are_ready) = (Shutdown::new(), Arc::new(AtomicBool::new(true)));
         let source = |name, members| {
             let (breaks, asked) = (breaks.clone(), sender.clone());
-            Source { name, members, published, breaks, asked }
+            Source { name, members, published, is_ready: members_are_ready.clone(), breaks, asked }
         };
         let mut members = Vec::new();
         for name in MEMBERS {
@@ -214,10 +222,18 @@ impl Follows {
             drained,
             patience: 8 * STEP,
             interval: STEP,
-            rank: Arc::default(),
             held_up: watch::Sender::new(false),
         };
-        Follows { following, clock, engine, asked, breaks, _leader: leader, _candidate: candidate }
+        Follows {
+            following,
+            clock,
+            engine,
+            asked,
+            members_are_ready,
+            breaks,
+            _leader: leader,
+            _candidate: candidate,
+        }
     }
 }
 
@@ -462,4 +478,36 @@ async fn nobody_is_looked_for_in_the_place_of_a_leader_that_takes_a_new_connecti
     let id = link.connection().unwrap().id;
     let is_over = |broken| following.look_for_another(1, broken).now_or_never().is_some();
     assert_eq!([id, id - 1].map(is_over), [false, true]);
+}
+
+#[tokio::test]
+async fn who_is_fed_by_the_leader_because_no_member_was_ready_goes_to_one_when_it_is() {
+    let mut all = Follows::new(Revision::FIRST).await;
+    all.members_are_ready.store(false, Ordering::SeqCst);
+    let (following, in_vain) = (&all.following, MEMBERS.map(String::from));
+    let mut link = following.link.clone();
+    link.changed().await;
+    let (begun, mut lag) = (watch::Sender::new(None), Lag::default());
+    let mut until_a_member_is_asked = async || {
+        while all.asked.try_recv() != Ok((MEMBERS[0], Vec::new())) {
+            assert!(follows(following) && all.clock.now() < 1000 * upstream::RELIEVE_AFTER);
+            all.clock.advance(STEP / 10);
+            tokio::task::yield_now().await;
+        }
+    };
+    let test = async {
+        following.feeds.passing_on().await;
+        until_a_member_is_asked().await;
+        all.members_are_ready.store(true, Ordering::SeqCst);
+        let hears_here = following.feeds.subscribe(Subscriber { passed_on: true, ..Subscriber::default() });
+        let Subscribed::Feed(mut hears_here) = hears_here else { panic!() };
+        until_a_member_is_asked().await;
+        // So that no two hear from each other.
+        assert_eq!(hears_here.next().await, Err(FeedEnd::NothingToPassOn));
+        all.breaks.begin();
+    };
+    let followed = following.follow_one(link.connection().unwrap(), (&in_vain, &begun), &mut lag);
+    assert!(
+        matches!(tokio::join!(followed, test).0, Ok(End::NotPassedOn(member, _)) if member == MEMBERS[0])
+    );
 }

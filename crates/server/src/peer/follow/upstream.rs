@@ -7,10 +7,11 @@ use fleet::Member;
 use proto::peer::{FollowRequest, FollowResponse};
 use tonic::{Status, Streaming};
 
-use super::Following;
 use super::lag::Lag;
+use super::{End, Following};
 use crate::peer::Connection;
 use crate::peer::convert::{member_from_wire, member_to_wire};
+use crate::peer::feed::IN_VAIN_MAX;
 use crate::peer::remote::{self, MemberLink};
 
 /// How long one that is asked may take to begin a stream.
@@ -19,6 +20,10 @@ const BEGIN_TIME_MAX: Duration = Duration::from_secs(2);
 const LOOK_AFTER: Duration = Duration::from_millis(200);
 /// How often one is sent on to another member: a fleet of the largest size has fewer levels.
 const SENT_ON_MAX: usize = 8;
+
+/// Who is fed in spite of the bound, because others passed on nothing, tries them again after one to two times this. Not all at once: they
+/// would be sent to one another.
+pub(super) const RELIEVE_AFTER: Duration = Duration::from_secs(30);
 
 /// A stream that has begun.
 pub(super) struct Upstream {
@@ -73,6 +78,14 @@ impl Upstream {
         }
     }
 
+    /// Its end, for this reason.
+    pub(super) fn broken(self, reason: String) -> End {
+        match self.passed_on_by {
+            Some(member) => End::NotPassedOn(member, reason),
+            None => End::Broken(reason),
+        }
+    }
+
     fn sends_to(&self) -> Option<Member> {
         self.first.as_ref()?.follow_instead.clone().map(member_from_wire)
     }
@@ -89,6 +102,21 @@ impl Following {
             upstream = asked.map_err(|reason| NotBegun::ByMember(member.name, reason))?;
         }
         Err(NotBegun::ByLeader("one member sends to the next, without an end".to_owned()))
+    }
+
+    /// A stream in the place of one that was begun with these names `in_vain`, if that may be one too many for its sender. Else after a
+    /// time in which few passed anything on, the leader would feed all for good.
+    pub(super) async fn relief(&self, leader: Connection, in_vain: &[String]) -> Upstream {
+        let pause = RELIEVE_AFTER + RELIEVE_AFTER * u32::from(self.own.incarnation.to_le_bytes()[0]) / 256;
+        if in_vain.len() < IN_VAIN_MAX {
+            return std::future::pending().await;
+        }
+        loop {
+            self.clock.sleep_until(self.clock.now() + pause).await;
+            if let Ok(upstream) = self.begin(leader.clone(), &[]).await {
+                return upstream;
+            }
+        }
     }
 
     async fn ask_member(&self, member: &Member, in_vain: &[String]) -> Result<Upstream, String> {

@@ -1,0 +1,134 @@
+//! What a change of leaders costs where there are many servers, and many partitions.
+
+use futures_util::future::select_all;
+use layout::map::PartitionMap;
+use tokio::task::coop::unconstrained;
+
+use super::*;
+use crate::open::takeover::TURN;
+
+/// A server that does not lead, and its own way to the engine.
+async fn follower(engine: &Arc<Troubled>, seed: u64) -> (Store, Candidate, Arc<FaultEngine>) {
+    let clock = engine.clock.clone();
+    let delay: Delay = Arc::new(move |length| {
+        let clock = clock.clone();
+        Box::pin(async move { clock.sleep_until(clock.now() + length).await })
+    });
+    let way = Arc::new(FaultEngine::with_delay(engine.clone(), delay));
+    let world = World { engine: way.clone(), ..engine.world(seed) };
+    let (store, candidate) = Store::join(world, leased(), Presence::default()).await.unwrap();
+    (store, candidate, way)
+}
+
+/// One whose clock stands still, so that it writes no heartbeat.
+async fn leader_of(partitions: u64, engine: &Arc<Troubled>) -> Store {
+    let borders = Vec::from_iter((1..partitions).map(|place| Key::new(format!("{place:03}")).unwrap()));
+    let settings = Settings { partitions: PartitionMap::split_at(&borders).unwrap(), ..leased() };
+    Store::open(World { clock: Arc::new(ManualClock::default()), ..engine.world(0) }, settings).await.unwrap()
+}
+
+#[tokio::test]
+async fn of_many_candidates_only_those_of_the_first_turn_that_has_any_try() {
+    for (dead, turns, trying) in [(0, 0, 1), (1, 1, 1), (5, 3, 3)] {
+        let engine = Arc::<Troubled>::default();
+        let leader = leader_of(1, &engine).await;
+        let (mut others, mut standing) = (Vec::new(), Vec::new());
+        for before in dead..63 {
+            let (store, candidate, way) = follower(&engine, 1 + before as u64).await;
+            store.stand_behind(before);
+            way.script_commits([CommitFault::Delay(TURN / 2)]);
+            others.push((store, way));
+            standing.push(Box::pin(candidate.lead()));
+        }
+        leader.system.give_up();
+        let led = engine.within(LEASE.look() + TURN * (turns + 1), unconstrained(select_all(standing))).await;
+        assert_eq!(led.map(|(led, ..)| led), Some(Ok(())), "{dead} are dead");
+        assert_eq!(others.iter().map(|(_, way)| way.counts().delayed).sum::<u64>(), trying);
+    }
+}
+
+/// The calls that `delay` holds up, of who takes over from a dead leader and has missed its last write.
+async fn calls_to_take_over(partitions: u64, delay: fn(&FaultEngine)) -> u64 {
+    let engine = Arc::<Troubled>::default();
+    let dead = leader_of(partitions, &engine).await;
+    let (next, candidate, way) = follower(&engine, 1).await;
+    let missed = put(&dead.keys, "k").await;
+    delay(&way);
+    engine.within(2 * LEASE.length, candidate.lead()).await.unwrap().unwrap();
+    assert_eq!((next.keys.published(), next.keys.key_count()), (missed, 1));
+    way.counts().delayed
+}
+
+#[tokio::test]
+async fn a_further_partition_costs_a_takeover_no_commit_and_two_looks() {
+    let of_100_more = async |delay| calls_to_take_over(102, delay).await - calls_to_take_over(2, delay).await;
+    assert_eq!(of_100_more(|way| way.script_commits([CommitFault::Delay(Duration::ZERO); 200])).await, 0);
+    // A look is a snapshot and a scan.
+    assert_eq!(of_100_more(|way| way.script_reads([ReadFault::Delay(Duration::ZERO); 2000])).await, 400);
+}
+
+/// Does something `meanwhile`, when a candidate is about to commit the takeovers of the user keys.
+async fn before_the_takeovers<T>(way: &FaultEngine, meanwhile: impl Future<Output = T>) -> T {
+    // The takeover of the system partition, and the first heartbeat.
+    (0..2).for_each(|_| way.hold_next_commit().release());
+    let takeovers = way.hold_next_commit();
+    takeovers.reached().await;
+    meanwhile.await
+}
+
+#[tokio::test]
+async fn a_write_that_gets_in_before_the_takeovers_is_not_missed() {
+    let engine = Arc::<Troubled>::default();
+    let sleeper = leader_of(3, &engine).await;
+    let (next, candidate, way) = follower(&engine, 1).await;
+    let leading = engine.within(2 * LEASE.length, candidate.lead());
+    let (late, led) = tokio::join!(before_the_takeovers(&way, put(&sleeper.keys, "001")), leading);
+    assert_eq!((led, next.keys.published()), (Some(Ok(())), late));
+    for key in ["000", "001", "002"] {
+        assert!(put(&next.keys, key).await > late);
+    }
+}
+
+#[tokio::test]
+async fn who_is_asked_to_stop_within_its_takeover_lets_nobody_wait_for_a_lease() {
+    let (engine, stop) = (Arc::<Troubled>::default(), Shutdown::new());
+    let _dead = leader_of(3, &engine).await;
+    let (stopped, candidate, way) = follower(&engine, 1).await;
+    let leading = engine.within(2 * LEASE.length, candidate.lead_unless(stop.clone()));
+    assert_eq!(tokio::join!(before_the_takeovers(&way, async { stop.begin() }), leading).1, Some(Ok(())));
+    assert!(!*stopped.leading().borrow());
+    engine.within(LEASE.look(), Store::open(engine.world(2), leased())).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_candidate_stops_reading_the_logs_when_a_stream_has_brought_what_it_lacked() {
+    let engine = Arc::<Troubled>::default();
+    let leader = leader_of(3, &engine).await;
+    let (next, candidate, _) = follower(&engine, 1).await;
+    let last = leader.keys.batch_after(put(&leader.keys, "k").await.previous()).unwrap();
+    engine.has_slow_values.store(true, Ordering::Relaxed);
+    leader.system.give_up();
+    let mut leading = pin!(candidate.lead());
+    assert_eq!(engine.within(LEASE.beat(), &mut leading).await, None);
+    next.replica.apply(last).await;
+    assert_eq!(engine.within(LEASE.look(), leading).await, Some(Ok(())));
+}
+
+#[tokio::test]
+async fn nothing_is_inherited_of_a_log_that_has_gone_on_behind_the_takeover() {
+    let engine = Arc::<Troubled>::default();
+    let _dead = leader_of(2, &engine).await;
+    let [first, later] = [1, 2].map(|seed| Opening::new(engine.world(seed), leased(), Presence::default()));
+    let ([own, next], last) =
+        ([2, 3].map(|term| Epoch::in_term(Epoch(term), 0).unwrap()), PartitionId::at(1));
+    let system = first.take_over(PartitionId::SYSTEM, Slot(0), Epoch(2)).await.unwrap();
+    let users = first.take_over_together(vec![PartitionId::at(0), last], own).await.unwrap();
+    assert_eq!(first.inherit(&system, &users).await.err(), None);
+    later.take_over(last, Slot(0), next).await.unwrap();
+    assert_eq!(first.inherit(&system, &users).await.err(), Some(OpenFailure::Contended(last.0)));
+    assert_eq!(
+        first.take_over_together(vec![last], own).await.err(),
+        Some(OpenFailure::Contended(last.0)),
+        "R2"
+    );
+}
