@@ -587,7 +587,9 @@ async fn a_leader_that_is_replaced_while_it_stops_has_not_failed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_others_hear_the_last_writes_of_a_leader_that_stops_from_that_leader() {
     let cluster = Cluster::start();
-    let [mut leader, mut next] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let [mut leader, mut next] =
+        members_with(&cluster, ["a", "b"], &[PATIENT, "--scrub-bytes-per-second=0"]).await;
+    next.program.log_line("following the leader");
     let writing = begin_a_write(&leader).await;
     leader.program.signal(Signal::TERM);
     leader.program.log_line("asked to stop");

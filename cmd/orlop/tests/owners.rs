@@ -43,6 +43,8 @@ use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
 };
+use proto::operator::partitions_client::PartitionsClient;
+use proto::operator::{ListRequest, MoveRequest};
 use proxy::{Proxy, start_behind_proxy_with};
 use rustix::process::Signal;
 use tokio::sync::mpsc;
@@ -582,6 +584,26 @@ async fn whom_the_leader_does_not_reach_owns_nothing() {
     }
     proxy.heal(1);
     owns(&[&leader, &owner], &[3, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_ends_when_its_leader_stops() {
+    let cluster = Cluster::start();
+    let [leader, asleep] =
+        members_with(&cluster, ["a", "b"], &["--initial-partition-splits=/b", PATIENT]).await;
+    owns(&[&leader, &asleep], &[1, 1]).await;
+    let client = PartitionsClient::new(leader.connect().await);
+    let list = async || client.clone().list(ListRequest::default()).await.unwrap().into_inner().partitions;
+    let partition = list().await.iter().find(|partition| partition.owner == "a").unwrap().id;
+    asleep.program.signal(Signal::STOP);
+    let moving = async { client.clone().r#move(MoveRequest { partition, server: "b".to_owned() }).await };
+    let stopping = async {
+        while list().await.iter().any(|partition| partition.owner == "a") {
+            pause().await;
+        }
+        leader.program.signal(Signal::TERM);
+    };
+    assert_eq!(tokio::join!(moving, stopping).0.unwrap_err().message(), "etcdserver: server stopped");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use crate::backend::Backend;
+use crate::error::EtcdError;
 use crate::peer::Peers;
 
 /// A partition that is moved has to be at its new owner within this time: twice what a change of hands may take.
@@ -109,8 +110,14 @@ impl PartitionsService {
                     "{server} could not take the partition, which the leader has now: the log of {server} says why"
                 )));
             }
-            clock.sleep_until(clock.now() + LOOK_EVERY).await;
+            self.next_look().await?;
         }
+    }
+
+    /// Fails when this server stops: nothing moves any more then, and the call keeps the lead.
+    async fn next_look(&self) -> Result<(), EtcdError> {
+        let Backend { clock, stopping, .. } = self.0.as_ref();
+        stopping.or(clock.sleep_until(clock.now() + LOOK_EVERY)).await.map_err(|_| EtcdError::Stopped)
     }
 
     /// The server of this name, if it can own partitions within [`JOIN_TIME_MAX`].
@@ -129,7 +136,7 @@ impl PartitionsService {
             if clock.now() >= late {
                 return self.0.confirm().await.and(member);
             }
-            clock.sleep_until(clock.now() + LOOK_EVERY).await;
+            self.next_look().await?;
         }
     }
 
