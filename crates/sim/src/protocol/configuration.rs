@@ -224,6 +224,7 @@ fn lending() -> Vec<Configuration> {
     let split = |config| lending::Config { is_split_later: true, ..config };
     let both: &[u8] = &[0, 1];
     let read = clients(&[P1, P2], &[both]);
+    let stop = lending::Config { hands_over: true, ..read.clone() };
     let look = looking(clients(&[P1, P2], &[&[0]]));
     let spanning = clients(&[BOTH, P2], &[both]);
     let lease = leased(&[0], clients(&[P1, P1], &[]));
@@ -239,6 +240,8 @@ fn lending() -> Vec<Configuration> {
         of("lending-lease", "and a lease", Small, &lease, [1, 1, 1, 0]),
         of("lending-split", "and a split", Medium, &of_split, [1, 1, 1, 0]),
         of("lending-compare", "and three writes, of which one compares", Medium, &compare, [1, 1, 1, 0]),
+        of("lending-stop", "a leader that hands over", Small, &stop, [0, 0, 1, 1]),
+        of("lending-stop-loan", "and a loan", Medium, &stop, [1, 1, 1, 0]),
         of("lending-twice", "two loans, another leader", Medium, &read, [2, 1, 1, 0]),
         of("lending-lease-twice", "two loans, a lease with keys in both", Medium, &keys, [2, 2, 0, 1]),
         of(

@@ -14,7 +14,7 @@
 //! | `split` | a parent, its two children, the map, a watch that resumes | owners that stay |
 //! | `lease` | grant, attach, revoke, the walk, moves and splits meanwhile | fenced logs |
 //! | `expiry` | keep-alives and time over a change of the leader | a sound leader's lease |
-//! | `lending` | leaders that lend, recall and take back; asks and tells, the published revision, reads, transactions over partitions, a split, a lease | a sound leader's lease, replicas that show what was published |
+//! | `lending` | leaders that lend, recall and take back; asks and tells, the published revision, reads, transactions over partitions, a split, a lease, a hand-over | a sound leader's lease, replicas that show what was published |
 //!
 //! A pause needs no step of its own: nobody ever has to take the next step, so every order of everybody's steps is
 //! searched, also those in which somebody sleeps through everything. "Can be answered" is said of every state and means

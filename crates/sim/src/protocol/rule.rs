@@ -234,6 +234,18 @@ rules! {
     LeaseRecordIsFenced "lease-record-is-fenced" "R13"
         "What becomes of a lease is a slot of the system partition, which a deposed leader finds taken.",
         "lending-lease" => GrantedLeasesAreThere;
+    HandOverRefusesCalls "hand-over-refuses-calls" "R11"
+        "A leader that stops begins no call after its last confirmation has begun.",
+        "lending-stop" => ReadsAreFresh;
+    HandOverChecksTheLease "hand-over-checks-the-lease" "inv. 11"
+        "A leader that stops answers its last reads only if it still led after they were begun.",
+        "lending-stop" => ReadsAreFresh;
+    HandOverWaitsForTheNewest "hand-over-waits-for-the-newest" "R29"
+        "The last confirmation waits until the newest revision is published.",
+        "lending-stop" => ReadsAreFresh;
+    HeartbeatNamesThePublished "heartbeat-names-the-published" "inv. 5"
+        "A heartbeat names what is published, not what is acknowledged.",
+        "lending-stop" => ResolvedStaysResolved;
 }
 
 impl Rule {

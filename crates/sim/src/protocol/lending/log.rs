@@ -70,6 +70,8 @@ pub(super) struct Written {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Logs {
     pub(super) system: End,
+    /// The highest revision that a heartbeat has named.
+    pub(super) named: u8,
     pub(super) lease: Lease,
     /// The record of the partitions: how many there are.
     pub(super) count: u8,
@@ -81,7 +83,7 @@ impl Logs {
     pub(super) fn founded(count: u8) -> Self {
         let first = End::default().taken_at(TERM);
         let ends = [first, if count == 1 { End::default() } else { first }];
-        Self { system: first, lease: Lease::NotGranted, count, ends, changes: Default::default() }
+        Self { system: first, named: 0, lease: Lease::NotGranted, count, ends, changes: Default::default() }
     }
 
     /// Every change that is durable.

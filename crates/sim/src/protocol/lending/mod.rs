@@ -9,12 +9,16 @@
 //! slot looks again. A client sends again what certainly failed, so that "answered" means that every operation has
 //! *succeeded*, but for a put that finds its lease revoked.
 //!
+//! Two things of ADR 0041 need no step. Logs that are taken over with one commit are takeovers with nothing between them, and a
+//! partition that is left unclaimed is one whose owner has nothing begun and takes no step until it is recalled.
+//!
 //! Taken as given: a leader's lease has lapsed when another one takes the system partition over (the `system` model), and
 //! a replica has what the logs have up to a revision that some leader has published. Left out: batches of several
 //! commands, versions in the index that are not durable (`Begun`), queues and routing, trimmed logs, and a lease that is
 //! granted again.
 
 mod engine;
+mod hand_over;
 mod leader;
 mod lease;
 mod log;
@@ -28,7 +32,7 @@ mod tenure;
 mod tests;
 
 use self::log::{KEYS, Lease, Logs};
-use self::state::{Leader, Stage, State};
+use self::state::{Leader, Phase, Stage, State};
 use super::checker::{Model, Steps};
 use super::clients::Clients;
 use super::rule::{Rule, Rules};
@@ -47,6 +51,8 @@ pub(crate) struct Config {
     pub(crate) attaches: Set,
     /// Whether the store is founded with one partition and split, or with two.
     pub(crate) is_split_later: bool,
+    /// Whether the first leader may stop, and heartbeats are followed.
+    pub(crate) hands_over: bool,
     pub(crate) budget: Budget,
 }
 
@@ -83,7 +89,8 @@ impl Model for Lending {
 
     fn start(&self) -> State {
         let logs = Logs::founded(self.founded());
-        let first = Leader { is_leading: true, pens: logs.ends, ..Leader::elected(logs.system, logs.count) };
+        let first =
+            Leader { phase: Phase::Leads, pens: logs.ends, ..Leader::elected(logs.system, logs.count) };
         State {
             logs,
             leaders: [Some(first), None, None],
@@ -97,13 +104,15 @@ impl Model for Lending {
     fn steps(&self, state: &State, steps: &mut Steps<State>) {
         self.elect(state, steps);
         for (who, leader) in state.all_leaders() {
-            if leader.is_leading {
+            if leader.phase == Phase::TakesOver {
+                self.candidate_steps(state, who, steps);
+            } else {
                 self.leader_steps(state, who, steps);
                 self.tenure_steps(state, who, steps);
                 self.lease_steps(state, who, steps);
                 self.read_steps(state, who, steps);
-            } else {
-                self.candidate_steps(state, who, steps);
+                self.hand_over_steps(state, who, steps);
+                self.heartbeat(state, who, steps);
             }
         }
         for (who, owner) in state.owners.iter().enumerate() {

@@ -14,7 +14,7 @@ impl Lending {
         let leader = state.leader(who);
         let (newest, published) = (leader.numbering.newest, leader.numbering.published);
         let asked = [small(who); 2];
-        for number in (0..self.config.script.reads.len()).filter(|&read| !self.config.looks.has(read)) {
+        for number in self.plain_reads() {
             let read = state.clients.reads[number];
             let mut next = *state;
             match read.progress {
@@ -39,6 +39,11 @@ impl Lending {
                 _ => {}
             }
         }
+    }
+
+    /// The reads that are no transactions.
+    pub(super) fn plain_reads(&self) -> impl Iterator<Item = usize> {
+        (0..self.config.script.reads.len()).filter(|&read| !self.config.looks.has(read))
     }
 
     /// `Sequencer::only_looked`: what a command that has changed nothing answers, at `revision`, by who knows `index`.

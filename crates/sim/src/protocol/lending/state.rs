@@ -24,8 +24,7 @@ pub(crate) struct State {
 /// A process that has taken the system partition over, whoever has done so since.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Leader {
-    /// Until then it takes the logs over.
-    pub(super) is_leading: bool,
+    pub(super) phase: Phase,
     pub(super) system: End,
     /// How many partitions it knows.
     pub(super) count: u8,
@@ -41,6 +40,18 @@ pub(super) struct Leader {
     pub(super) is_marking: bool,
     /// The numbers that were open when it began to delete the lease's keys, and still are.
     pub(super) earlier: Set,
+}
+
+/// A leader's life, in its order.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Phase {
+    TakesOver,
+    Leads,
+    /// It stops, and begins no more calls.
+    Refuses,
+    /// It still led after that, and this was the newest revision.
+    Confirms(u8),
+    HandedOver,
 }
 
 /// Where a leader believes a partition to be. `slot` is the last one that it was told of, `number` what the owner has.
@@ -146,7 +157,7 @@ impl State {
 
     /// The highest revision that a replica can show.
     pub(super) fn published(&self) -> u8 {
-        self.all_leaders().map(|(_, leader)| leader.numbering.published).max().unwrap_or(0)
+        self.all_leaders().map(|(_, leader)| leader.numbering.published).fold(self.logs.named, u8::max)
     }
 
     /// Whether some leader has lent a partition to this owner, and not taken it back.
@@ -165,7 +176,7 @@ impl State {
 impl Leader {
     pub(super) fn elected(system: End, count: u8) -> Self {
         Self {
-            is_leading: false,
+            phase: Phase::TakesOver,
             system,
             count,
             pens: Default::default(),

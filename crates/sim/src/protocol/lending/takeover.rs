@@ -2,7 +2,7 @@
 
 use super::log::{End, TERM};
 use super::numbering::Numbering;
-use super::state::{Leader, State};
+use super::state::{Leader, Phase, State};
 use super::{Lending, Steps};
 use crate::protocol::rule::Rule;
 
@@ -63,7 +63,7 @@ impl Lending {
             }
         }
         let newest = leader.pens.iter().map(|pen| pen.revision).max().unwrap_or(0);
-        leader.is_leading = true;
+        leader.phase = Phase::Leads;
         leader.index = state.logs.through(newest);
         leader.numbering = Numbering::after(newest);
         leader.lease = state.logs.lease;

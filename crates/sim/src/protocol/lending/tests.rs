@@ -10,6 +10,7 @@ fn one_run_has_a_split_a_loan_a_lease_and_another_leader() {
         looks: Set::default(),
         attaches: Set::of(&[0]),
         is_split_later: true,
+        hands_over: false,
         budget: Budget { loans: 2, seizures: 0, leader_changes: 1, fillers: 0 },
     };
     let model = Lending { config, rules: Rules { without: None } };
@@ -51,4 +52,31 @@ fn one_run_has_a_split_a_loan_a_lease_and_another_leader() {
     let end = follow(&model, &way);
     assert!(model.is_answered(&end));
     assert_eq!(end.logs.all(), Set::of(&[0, 1]).with(log::deletion(1)));
+}
+
+#[test]
+fn a_read_that_was_begun_before_the_hand_over_is_answered_after_the_next_leader_has_written() {
+    let config = Config {
+        script: Script { writes: vec![WriteOp::to(&[0])], reads: vec![Set::of(&[0])] },
+        hands_over: true,
+        budget: Budget { leader_changes: 1, ..Budget::default() },
+        ..Config::default()
+    };
+    let model = Lending { config, rules: Rules { without: None } };
+    let way = [
+        "L0 begins r0",
+        "L0 begins no more calls",
+        "L0 looks at its lease a last time",
+        "L0 gives the lead up",
+        "L1 takes the system partition over, with a map of 2",
+        "L1 takes P1 over",
+        "L1 takes P2 over",
+        "L1 leads from revision 0",
+        "L1 sends w0 at revision 1",
+        "the engine applies w0",
+        "L1 learns that the engine has applied w0",
+        "L0 takes its last confirmation for that of r0",
+        "L0 answers r0 at 0",
+    ];
+    assert!(model.is_answered(&follow(&model, &way)));
 }
