@@ -59,8 +59,8 @@ func (e event) name() string {
 func runSuite(t *testing.T, copied, packages string, environment map[string]string) *result {
 	t.Helper()
 	begin := time.Now()
-	// Tests that may run beside others wait for most of their time.
-	command := exec.Command("go", "test", "-json", "-count=1", "-p=1", "-parallel=8", "-timeout="+timeLimit(t).String(), packages)
+	// Tests that may run beside others wait for most of their time. To vet them would take as long as to compile them.
+	command := exec.Command("go", "test", "-json", "-vet=off", "-count=1", "-p=1", "-parallel=8", "-timeout="+timeLimit(t).String(), packages)
 	command.Dir = copied
 	command.Env = append(os.Environ(), "GOWORK=off")
 	for name, value := range environment {

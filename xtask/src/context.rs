@@ -7,6 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+/// No debug information, and no inlining in Kubernetes, which is most of all that is compiled: together a third of the compiler's time.
+/// Go's own library and etcd are optimized as ever.
+const GO_FLAGS_IN_CI: &str = "-gcflags=all=-dwarf=false '-gcflags=k8s.io/...=-dwarf=false -l'";
+
 /// The checkout and the directory that build results go to.
 pub(crate) struct Context {
     pub(crate) root: PathBuf,
@@ -68,6 +72,11 @@ impl Context {
         // All alike, as Kubernetes' programs are built: else most of them would be compiled a second time. SQLite is written in C.
         if module != "tests/kine" {
             command.env("CGO_ENABLED", "0");
+        }
+        if is_ci() {
+            // Also for the builds that tests start. It takes the place of what `go env -w` has set.
+            let set = output(Command::new("go").args(["env", "GOFLAGS"])).unwrap_or_default();
+            command.env("GOFLAGS", format!("{} {GO_FLAGS_IN_CI}", set.trim()));
         }
         command
     }
