@@ -59,6 +59,8 @@ pub(crate) const STORE_STREAMS_MAX: usize = 512;
 pub(crate) const IDLE_READ_STREAMS_MAX: usize = 16;
 /// Transactions whose secondary keys are being committed behind their answers. Of more, the locks stay until somebody meets them.
 pub(crate) const COMMITS_BEHIND_MAX: usize = 4096;
+/// For how long the answer to a takeover of several logs waits for its secondary keys.
+pub(crate) const SECONDARIES_TIME_MAX: Duration = Duration::from_millis(250);
 /// Tasks that wake the followers of regions, each with [`MESSAGES_AT_ONCE_MAX`] requests to a store at a time.
 pub(crate) const WAKINGS_MAX: usize = 16;
 /// How long one of them goes on.

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Batch, BatchClass};
+use engine::{Batch, BatchClass, Write};
 use tikv_client::{Error, Timestamp, TimestampExt, TransactionClient};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -34,7 +34,9 @@ pub(crate) use self::responses::Records;
 use self::routes::Routes;
 use self::sender::{Sender, Setback};
 use crate::error::text;
-use crate::limits::{COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, SAFE_AGE_MAX};
+use crate::limits::{
+    COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, SAFE_AGE_MAX, SECONDARIES_TIME_MAX,
+};
 use crate::pd::Pd;
 use crate::shared::age;
 
@@ -59,12 +61,18 @@ pub(crate) struct Mutations {
     /// In the order of their keys, one for each.
     all: Arc<[Mutation]>,
     class: BatchClass,
+    /// An urgent batch of nothing but inserts is a takeover of logs, each of which is scanned next. Every scan that met a lock of it would
+    /// have the whole region searched for them.
+    is_read_next: bool,
 }
 
 impl Mutations {
     /// An error where the batch inserts a key and writes it once more: no try of that can succeed.
     pub(crate) fn of(batch: &Batch) -> Result<Mutations, String> {
-        mutations_of(&batch.writes).map(|all| Mutations { all: all.into(), class: batch.class })
+        let Batch { class, writes, .. } = batch;
+        let is_read_next =
+            *class == BatchClass::Urgent && writes.iter().all(|write| matches!(write, Write::Insert(..)));
+        Ok(Mutations { all: mutations_of(writes)?.into(), class: *class, is_read_next })
     }
 }
 
@@ -148,12 +156,16 @@ impl Transaction {
             keys.partition(|mutation| mutation.key == self.primary);
         self.is_commit_sent = true;
         let left = self.commit_primary(&commit, &primary, secondaries).await?;
-        self.commit_behind(commit, left);
+        let Some(mut behind) = self.commit_behind(commit, left) else { return Ok(()) };
+        if self.mutations.is_read_next {
+            let _ = timeout(SECONDARIES_TIME_MAX, behind.join_next()).await;
+        }
+        behind.detach_all();
         Ok(())
     }
 
     async fn prewrite(&self) -> Result<(), Error> {
-        let Mutations { all, class } = &self.mutations;
+        let Mutations { all, class, .. } = &self.mutations;
         let prewrite = PrewriteRequest {
             primary_lock: self.primary.clone(),
             start_version: self.start().version(),
@@ -210,12 +222,12 @@ impl Transaction {
         self.sender.carry_out(commit, primary, UNLOCKING).await.map(|_| secondaries)
     }
 
-    /// Nobody waits for it. Locks that stay are committed by whoever meets them.
-    fn commit_behind(&self, commit: CommitRequest, secondaries: Vec<Mutation>) {
+    /// In a task, for which nobody has to wait. Locks that stay are committed by whoever meets them.
+    fn commit_behind(&self, commit: CommitRequest, secondaries: Vec<Mutation>) -> Option<JoinSet<()>> {
         if secondaries.is_empty() {
-            return;
+            return None;
         }
-        let Ok(permit) = self.behind.clone().try_acquire_owned() else { return };
+        let permit = self.behind.clone().try_acquire_owned().ok()?;
         let (mut task, sender) = (JoinSet::new(), self.sender.clone());
         task.spawn(async move {
             let _permit = permit;
@@ -225,7 +237,7 @@ impl Transaction {
                 Err(_) => debug!("secondary keys stay locked: committing them took too long"),
             }
         });
-        task.detach_all();
+        Some(task)
     }
 
     /// Takes its locks away, also those that are still on their way. It must be certain that it is not committed.

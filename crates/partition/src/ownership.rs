@@ -108,9 +108,12 @@ impl Owned {
         })
     }
 
-    fn begin(&self, place: usize, epoch: Epoch) {
+    /// Unless it is `recalled` already: who says so calls [`Owned::end`] only once, behind that.
+    fn begin(&self, place: usize, epoch: Epoch, recalled: &watch::Receiver<bool>) {
         self.state.send_modify(|state| {
-            state.owned.insert(place, epoch);
+            if !*recalled.borrow() {
+                state.owned.insert(place, epoch);
+            }
         });
     }
 
@@ -209,8 +212,8 @@ impl Ownership {
 
     fn recall(&self, tenure: &Tenure, recall: &watch::Sender<bool>) {
         // What comes from now on goes to the leader, also while a batch is stuck here.
-        self.owned.end(tenure.partition.place(), tenure.epoch);
         recall.send_replace(true);
+        self.owned.end(tenure.partition.place(), tenure.epoch);
     }
 
     fn asking(
@@ -268,13 +271,13 @@ impl Ownership {
         let taken = self.opening.take_up(partition, slot, epoch).await.map_err(|error| error.to_string())?;
         info!(partition = partition.0, epoch = epoch.0, "this server owns a partition");
         asking.line.say(FromOwner::Owns(asking.tenure));
+        self.owned.begin(place, epoch, &asking.recalled);
         let sequencer = Sequencer {
             shared: self.shared.clone(),
             source: Source::Leader(Asking { keys, ..asking }),
             reach: Reach::One(place, SharedLog::new(self.opening.pen(partition, &taken))),
             newest: revision,
         };
-        self.owned.begin(place, epoch);
         let end = room.shifts.own(sequencer).await;
         self.owned.end(place, epoch);
         end.map_err(|lost| lost.reason)

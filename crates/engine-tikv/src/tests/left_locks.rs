@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use base::{Clock, SystemClock};
 use bytes::Bytes;
-use engine::{Direction, Engine, KeySpan, Scan};
+use engine::{Batch, BatchClass, Direction, Engine, KeySpan, Scan};
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions};
 
 use super::cluster::{Cluster, batch_of, text, values};
 use crate::TikvEngine;
-use crate::limits::{LOCKS_PER_SCAN, REQUEST_TIME_MAX};
+use crate::limits::{LOCKS_PER_SCAN, REQUEST_TIME_MAX, SECONDARIES_TIME_MAX};
 use crate::locks::span_range;
 
 /// Longer than any lock lives that nobody renews.
@@ -120,6 +121,39 @@ async fn the_request_that_decides_leaves_no_lock_in_its_region_and_the_others_fo
     // A backstop: nothing here takes time.
     tokio::time::timeout(Duration::from_secs(60), unlocked).await.expect("no lock stays");
     assert_eq!(values(&engine, &records).await, vec![Some("1".into()); 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_takeover_of_logs_in_two_regions_waits_a_while_for_the_second_one() {
+    let cluster = Cluster::with_faults();
+    let slots = ["a", "m"].map(|name| cluster.key(name));
+    cluster.split(&slots[1]).await;
+    let engine = cluster.connect().await;
+    let mut batch = Batch { class: BatchClass::Urgent, ..Batch::new() };
+    for slot in &slots {
+        batch.insert(slot.clone(), Bytes::from("taken"));
+    }
+    cluster.inject("KvCommit", "stall", &slots[1], 1).await;
+    let begun = SystemClock.now();
+    assert_eq!(engine.commit(batch).await, Ok(()));
+    assert!(SystemClock.now() - begun >= SECONDARIES_TIME_MAX);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_meets_many_locks_of_a_living_transaction_asks_after_it_once_with_each_try() {
+    let cluster = Cluster::with_faults();
+    let keys = Vec::from_iter((100..200).map(|number| cluster.key(&number.to_string())));
+    let engine = cluster.connect().await;
+    cluster.inject("KvCommit", "refuse", &keys[0], 1_000).await;
+    transaction(&cluster, &keys).await.commit().await.expect_err("its commit is refused");
+    cluster.admin("/clear").await;
+    let records = Vec::from_iter(keys.iter().map(|key| (key, "1")));
+    tokio::select! {
+        answer = engine.commit(batch_of(&cluster.key("slot"), &records)) => answer.unwrap(),
+        () = async { while cluster.calls("KvPrewrite").await < 3 {} } => {}
+    }
+    let (asked, tried) = (cluster.calls("KvCheckTxnStatus").await, cluster.calls("KvPrewrite").await);
+    assert!((1..=tried).contains(&asked), "{asked} times in {tried} tries");
 }
 
 /// The region is split while the request that decides is on its way, and the primary key's half takes no commit from then on.

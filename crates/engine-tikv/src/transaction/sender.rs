@@ -136,7 +136,10 @@ impl Sender {
                 objections.into_iter().map(Error::from).collect(),
             ));
         }
-        let locks = objections.into_iter().filter_map(|objection| objection.locked).collect();
+        let mut locks = Vec::from_iter(objections.into_iter().filter_map(|objection| objection.locked));
+        // They are of one region, where those of a transaction go together. Of a living one `tikv-client` would ask again for each.
+        locks.sort_by_key(|lock| lock.lock_version);
+        locks.dedup_by_key(|lock| lock.lock_version);
         // Boxed: it is large and rare.
         match Box::pin(self.client.resolve_locks(locks, self.start.clone(), Backoff::no_backoff())).await {
             Ok(alive) if alive.is_empty() => Setback::Cleared,

@@ -210,7 +210,7 @@ impl StoreArguments {
     fn complete_tikv(&mut self, variables: &[(OsString, OsString)], problems: &mut Problems) {
         let set = |name| super::variable(variables, name);
         if let (None, Some(value)) = (self.engine, set("ORLOP_ENGINE")) {
-            match StoreEngine::from_str(&value.to_string_lossy(), true) {
+            match StoreEngine::from_str(value.to_string_lossy().trim(), true) {
                 Ok(engine) => self.engine = Some(engine),
                 Err(_) => problems.add("ORLOP_ENGINE: expected embedded or tikv"),
             }
@@ -469,7 +469,7 @@ mod tests {
     /// With the environment of a server on TiKV.
     fn completed(mut arguments: StoreArguments) -> (StoreArguments, Problems) {
         let variables =
-            [("ORLOP_ENGINE", "TiKV"), ("ORLOP_PD_ENDPOINTS", "pd-0:2379"), ("ORLOP_KEY_PREFIX", "blue/")];
+            [("ORLOP_ENGINE", "TiKV\n"), ("ORLOP_PD_ENDPOINTS", "pd-0:2379"), ("ORLOP_KEY_PREFIX", "blue/")];
         let mut problems = Problems::default();
         arguments.complete(&variables.map(|(name, value)| (name.into(), value.into())), &mut problems);
         (arguments, problems)

@@ -103,7 +103,7 @@ impl Assigned {
         let taking_back = TakingBack { assignments: &assignments, office, partition: self.tenure.partition };
         let has_left_nothing = end == End::Released && open.numbers.is_empty();
         if has_left_nothing && office.opening.world.supervisor.shutdown().has_begun() {
-            // The next leader takes all over with one commit, and waits for the end of this owner's line.
+            // The next leader takes all over together, and waits for the end of this owner's line.
             drop(self);
             if !shared_log.leave_until(wanted, &office.term_ended).await {
                 return Ok(());

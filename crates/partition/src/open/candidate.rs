@@ -1,10 +1,9 @@
 //! From following to leading: the same state, once the partitions are taken over.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{PlantedBug, Shutdown, TaskKind, before, is_planted};
+use base::{PlantedBug, Shutdown, TaskKind, is_planted};
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use layout::log::{Epoch, PartitionId, Slot};
@@ -275,24 +274,12 @@ impl Candidate {
         let (opening, all) = (&self.opening, KeyRange::all());
         let promote = async {
             let users = self.take_over_all(system.record.epoch).await?;
-            let inherited = self.inherit_or_settle(system, &users).await?;
+            let inherit = opening.patiently(|| opening.inherit(system, &users));
+            let inherited = opening.read_past_locks(SUSPECTS_LOCK_AFTER, inherit).await?;
             Ok(Promoted { users, inherited })
         };
         let settle_index = opening.settle_index(&all, lease.length).map(Ok);
         tokio::try_join!(promote, settle_index).map(|(promoted, ())| promoted)
-    }
-
-    async fn inherit_or_settle(
-        &self,
-        system: &Taken,
-        users: &[(PartitionId, Taken)],
-    ) -> Result<Inherited, OpenFailure> {
-        let (opening, clock) = (&self.opening, self.opening.world.clock.as_ref());
-        let mut inherit = pin!(opening.patiently(|| opening.inherit(system, users)));
-        match before(clock, clock.now() + SUSPECTS_LOCK_AFTER, &mut inherit).await {
-            Some(inherited) => inherited,
-            None => Ok(tokio::try_join!(inherit, opening.patiently(|| opening.settle_inheritance()))?.0),
-        }
     }
 
     async fn succeed_one_that_fell_silent(

@@ -1,5 +1,6 @@
 //! Ending what other processes have left under way in the engine, for who takes over from them.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use base::{PlantedBug, before, is_planted};
@@ -9,7 +10,7 @@ use layout::log::{PartitionId, Slot};
 use model::KeyRange;
 use tracing::{info, warn};
 
-use super::Opening;
+use super::{OpenFailure, Opening};
 use crate::error::ReadFailure;
 
 /// For how long objects are searched for locks while nobody can write. They are nearly all of a store's regions, and a lock there holds
@@ -49,6 +50,20 @@ impl Opening {
             space.system_span(),
         ])
         .await
+    }
+
+    /// What `read` comes to. If it takes longer than `patience`, a lock may have arrived behind the last search: then
+    /// [`Opening::settle_inheritance`] is done beside it, and to its end, since it would break off this process's next commit too.
+    pub(super) async fn read_past_locks<T>(
+        &self,
+        patience: Duration,
+        read: impl Future<Output = Result<T, OpenFailure>>,
+    ) -> Result<T, OpenFailure> {
+        let (clock, mut read) = (self.world.clock.as_ref(), pin!(read));
+        match before(clock, clock.now() + patience, &mut read).await {
+            Some(read) => read,
+            None => Ok(tokio::try_join!(read, self.patiently(|| self.settle_inheritance()))?.0),
+        }
     }
 
     /// As [`Opening::settle`], in what clients have written to `range`, for `time_max` at most. What is left holds up who meets it

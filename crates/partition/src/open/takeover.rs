@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base::{Cancelled, PlantedBug, Shutdown, before, is_planted};
 use engine::{Batch, BatchClass, CommitError, ReadError, Write};
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use tokio::sync::{Mutex, oneshot};
@@ -30,8 +31,11 @@ const AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 /// How long each [turn](crate::Store::turn) lasts: about as long as a search for locks and a commit on TiKV.
 pub(super) const TURN: Duration = Duration::from_millis(80);
-/// The ends of so many logs are looked for at once, while nobody can write. Each look brings one slot.
+/// The ends of so many logs are looked for at once, while nobody can write. Each look brings one slot. And so many are taken over with
+/// one commit: where that fails they are taken over each by itself, all at once.
 const ENDS_AT_ONCE_MAX: usize = 64;
+/// About what it takes to find the ends of a thousand logs, and a twelfth of the time that a lock lives.
+const LOOKS_SUSPECT_LOCK_AFTER: Duration = Duration::from_millis(250);
 
 /// How long a log has been silent.
 pub(super) struct Silence {
@@ -440,7 +444,7 @@ impl Opening {
         }
     }
 
-    /// As [`Opening::take_over`] for each of them, patiently; with one commit for all, unless somebody else writes meanwhile.
+    /// As [`Opening::take_over`] for each of them, patiently; with one commit for many, unless something is in the way of one of these.
     pub(super) async fn take_over_together(
         &self,
         partitions: Vec<PartitionId>,
@@ -449,24 +453,28 @@ impl Opening {
         let look = |partition| async move {
             let (last, before) = self.patiently(|| self.newest(partition, Slot(0))).await?;
             let takeover = (before.epoch < epoch).then(|| self.behind((last, before), epoch));
-            Ok::<_, OpenFailure>((partition, last, takeover))
+            Ok((partition, last, takeover))
         };
-        let ends: Vec<_> =
-            stream::iter(partitions).map(look).buffered(ENDS_AT_ONCE_MAX).try_collect().await?;
+        let looks = stream::iter(partitions).map(look).buffered(ENDS_AT_ONCE_MAX).try_collect();
+        let ends: Vec<_> = self.read_past_locks(LOOKS_SUSPECT_LOCK_AFTER, looks).await?;
         let takeovers: Vec<_> = ends
             .iter()
             .filter_map(|(partition, _, takeover)| Some((*partition, takeover.as_ref()?)))
             .collect();
-        self.patiently(|| self.offer(&takeovers)).await?;
+        // Once, whatever comes of it: each further try would lock the sound logs again while it waits for one that is not.
+        join_all(takeovers.chunks(ENDS_AT_ONCE_MAX).map(|together| self.offer(together))).await;
+        let failed = &Shutdown::new();
         // Each finds that its takeover is the newest slot (R4), or writes it by itself.
         let take_over = |(partition, last, offered): (_, _, Option<Taken>)| async move {
             if let Some(offered) = offered.filter(|_| is_planted(PlantedBug::NoSecondLook)) {
                 return Ok((partition, offered));
             }
-            Ok((partition, self.patiently(|| self.take_over(partition, last, epoch)).await?))
+            let taken = self.patiently(|| self.take_over(partition, last, epoch)).await;
+            Ok((partition, taken.inspect_err(|_| failed.begin())?))
         };
-        // Each to its end, also when one fails: none leaves locks behind.
-        let taken: Vec<_> = stream::iter(ends).map(take_over).buffered(ENDS_AT_ONCE_MAX).collect().await;
+        // When one fails no further one is begun, and none is broken off: that would leave locks behind.
+        let ends = stream::iter(ends).take_until(failed.begun());
+        let taken: Vec<_> = ends.map(take_over).buffered(ENDS_AT_ONCE_MAX).collect().await;
         taken.into_iter().collect()
     }
 

@@ -121,7 +121,7 @@ impl SystemSequencer {
 
     async fn commit(&mut self, commands: Vec<Command>, beat: bool) -> Result<(), Failure> {
         let round = self.evaluate(commands, beat);
-        let outcome = match self.append(&round).await {
+        match self.append(&round).await {
             Err(AppendError::NoSpace(reason)) if round.grants() => {
                 // The disk is full for new leases; what frees space must still get through.
                 let mut rest = Vec::new();
@@ -135,13 +135,13 @@ impl SystemSequencer {
                 }
                 let round = self.evaluate(rest, round.beat);
                 let outcome = self.append(&round).await;
-                self.settle(round, outcome)
+                self.settle(round, outcome)?;
             }
-            outcome => self.settle(round, outcome),
-        };
-        // After the answers. The next record waits for it, also a heartbeat.
+            outcome => self.settle(round, outcome)?,
+        }
+        // After the answers, and not by who has lost the log: no slot fences it. The next record waits for it, also a heartbeat.
         self.trim().await;
-        outcome
+        Ok(())
     }
 
     fn evaluate(&self, commands: Vec<Command>, beat: bool) -> Round {

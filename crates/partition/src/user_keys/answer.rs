@@ -101,12 +101,12 @@ impl Loading<'_> {
                 OpOutcome::Range { revision, outcome }
             }
             OpOutcome::Put { revision, previous } => {
-                let previous = values.load(previous.into_iter().collect(), revision).await?.pop();
+                let previous = values.load(previous.into_iter().collect(), revision.previous()).await?.pop();
                 self.count(previous.as_slice())?;
                 OpOutcome::Put { revision, previous }
             }
             OpOutcome::Delete { revision, deleted, previous } => {
-                let previous = values.load_answer(previous, false, revision).await?;
+                let previous = values.load_answer(previous, false, revision.previous()).await?;
                 self.count(&previous)?;
                 OpOutcome::Delete { revision, deleted, previous }
             }

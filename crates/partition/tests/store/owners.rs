@@ -85,6 +85,33 @@ async fn a_tenure_that_ends_late_leaves_the_next_one_as_it_is() {
     .await;
 }
 
+#[tokio::test]
+async fn no_write_waits_at_an_owner_that_was_recalled_while_it_took_the_partition_up() {
+    with_owner(async |owner, mut leader| {
+        let first = leader.assign(1).await;
+        let meanwhile = async {
+            let (_, request) = leader.asked().await;
+            let (takeover, says) = (owner.engine.hold_next_commit(), leader.says.clone());
+            let recall_both = async move {
+                takeover.reached().await;
+                for epoch in [first.epoch, Epoch(first.epoch.0 + 1)] {
+                    says.send(ToOwner::Recall(Tenure { epoch, ..first })).unwrap();
+                }
+                settle().await;
+            };
+            join(leader.assign(2), recall_both).await;
+            tokio::select! {
+                biased;
+                refused = owner.txn(put("a", "new")) => assert_eq!(refused, Err(TxnFailure::Elsewhere)),
+                () = settle() => panic!("it waits behind what is stuck"),
+            }
+            leader.says.send(ToOwner::Granted(first, request, Err("it is over".to_owned()))).unwrap();
+        };
+        join(owner.txn(put("a", "stuck")), meanwhile).await.0.unwrap_err();
+    })
+    .await;
+}
+
 /// By then the leader may have ended the lease itself, and another one may have its id.
 #[tokio::test]
 async fn keys_of_a_lease_are_not_deleted_in_a_later_tenure_than_that_was_asked_in() {

@@ -166,6 +166,26 @@ async fn trimming_that_the_engine_refused_is_done_later() {
     assert!(slots.len() < 1300, "{} slots", slots.len());
 }
 
+#[tokio::test]
+async fn a_leader_that_finds_itself_replaced_does_not_set_back_how_far_the_log_is_trimmed() {
+    let first = Machine::start(retentive()).await;
+    for number in 1..1400 {
+        first.engine.script_commits([CommitFault::Pass, CommitFault::Refused]);
+        first.store.system.grant(LeaseId(number), ttl(9)).await.unwrap();
+        first.engine.heal();
+    }
+    let trimmed = async || first.engine_view().reclaimed(PartitionId::SYSTEM).await.trimmed_through;
+    assert_eq!(trimmed().await, Slot(0));
+    let next = first.rival().await.unwrap();
+    for number in 2000..2600 {
+        next.store.system.grant(LeaseId(number), ttl(9)).await.unwrap();
+    }
+    let by_the_next = trimmed().await;
+    first.store.system.grant(LeaseId(3000), ttl(9)).await.unwrap_err();
+    crate::common::settle().await;
+    assert_eq!(trimmed().await, by_the_next);
+}
+
 /// Also what was let in by a server that did not lead yet, and did not know of the alarm.
 #[tokio::test]
 async fn a_leader_refuses_what_an_alarm_forbids() {

@@ -109,8 +109,9 @@ impl TakingBack<'_> {
 
     async fn take_over(&self, known: Slot, epoch: Epoch, may_be_locked: bool) -> Result<Taken, OpenFailure> {
         let (opening, partition) = (&self.office.opening, self.partition);
-        if may_be_locked {
-            // What an owner that died has left on the next slot would be waited for.
+        // What an owner that died has left on the next slot would be waited for. But where this process may have been replaced, that
+        // may be the next leader's takeover, of many logs.
+        if may_be_locked && self.office.leadership.confirm().await.is_ok() {
             opening.settle_log(partition).await?;
         }
         opening.take_over(partition, known, epoch).await

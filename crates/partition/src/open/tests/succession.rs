@@ -1,10 +1,11 @@
 //! What a change of leaders costs where there are many servers, and many partitions.
 
-use futures_util::future::select_all;
+use futures_util::future::{join, select_all};
 use layout::map::PartitionMap;
 use tokio::task::coop::unconstrained;
 
 use super::*;
+use crate::ToOwner;
 use crate::open::takeover::TURN;
 
 /// A server that does not lead, and its own way to the engine.
@@ -60,9 +61,9 @@ async fn calls_to_take_over(partitions: u64, delay: fn(&FaultEngine)) -> u64 {
 }
 
 #[tokio::test]
-async fn a_further_partition_costs_a_takeover_no_commit_and_two_looks() {
+async fn a_hundred_partitions_more_cost_a_takeover_one_commit_and_two_looks_at_each() {
     let of_100_more = async |delay| calls_to_take_over(102, delay).await - calls_to_take_over(2, delay).await;
-    assert_eq!(of_100_more(|way| way.script_commits([CommitFault::Delay(Duration::ZERO); 200])).await, 0);
+    assert_eq!(of_100_more(|way| way.script_commits([CommitFault::Delay(Duration::ZERO); 200])).await, 1);
     // A look is a snapshot and a scan.
     assert_eq!(of_100_more(|way| way.script_reads([ReadFault::Delay(Duration::ZERO); 2000])).await, 400);
 }
@@ -86,6 +87,88 @@ async fn a_write_that_gets_in_before_the_takeovers_is_not_missed() {
     assert_eq!((led, next.keys.published()), (Some(Ok(())), late));
     for key in ["000", "001", "002"] {
         assert!(put(&next.keys, key).await > late);
+    }
+}
+
+#[tokio::test]
+async fn a_slot_that_is_taken_costs_only_the_logs_of_its_commit_one_each() {
+    let engine = Arc::<Troubled>::default();
+    let sleeper = leader_of(200, &engine).await;
+    let (_next, candidate, way) = follower(&engine, 1).await;
+    let late = before_the_takeovers(&way, async {
+        put(&sleeper.keys, "001").await;
+        way.script_commits([CommitFault::Delay(Duration::ZERO); 300]);
+    });
+    assert_eq!(
+        tokio::join!(late, engine.within(2 * LEASE.length, unconstrained(candidate.lead()))).1,
+        Some(Ok(()))
+    );
+    assert_eq!(way.counts().delayed, 64);
+}
+
+/// A process that has come as far as to take so many logs over, and its way to the engine.
+async fn about_to_take_over(
+    partitions: usize,
+    engine: &Arc<Troubled>,
+) -> (impl Future<Output = Result<usize, OpenFailure>>, Arc<FaultEngine>) {
+    let (dead, way) =
+        (leader_of(partitions as u64, engine).await, Arc::new(FaultEngine::new(engine.clone())));
+    let opening =
+        Opening::new(World { engine: way.clone(), ..engine.world(1) }, leased(), Presence::default());
+    let taking = async move {
+        let epoch = Epoch::in_term(Epoch(dead.term() + 1), 0).unwrap();
+        Ok(opening.take_over_together((0..partitions).map(PartitionId::at).collect(), epoch).await?.len())
+    };
+    (unconstrained(taking), way)
+}
+
+#[tokio::test]
+async fn logs_that_are_refused_together_are_taken_over_each_by_itself() {
+    let engine = Arc::<Troubled>::default();
+    let (taking, way) = about_to_take_over(3, &engine).await;
+    way.script_commits([CommitFault::Refused]);
+    way.script_commits([CommitFault::Delay(Duration::ZERO); 10]);
+    assert_eq!((engine.within(LEASE.look(), taking).await, way.counts().delayed), (Some(Ok(3)), 3));
+}
+
+/// Its heartbeats keep all others from leading so long.
+#[tokio::test]
+async fn a_takeover_that_is_refused_for_good_fails_no_later_for_having_many_logs() {
+    let engine = Arc::<Troubled>::default();
+    let (taking, way) = about_to_take_over(200, &engine).await;
+    way.script_commits(std::iter::repeat_n(CommitFault::Refused, 10_000));
+    assert!(matches!(engine.within(LEASE.beat(), taking).await, Some(Err(OpenFailure::Write(_)))));
+}
+
+/// As of a candidate that was stopped while its takeovers were on their way.
+#[tokio::test]
+async fn a_lock_that_comes_to_a_log_behind_the_search_is_not_waited_out() {
+    let engine = Arc::<Troubled>::default();
+    let (taking, _) = about_to_take_over(3, &engine).await;
+    engine.is_locked.send_replace(true);
+    assert_eq!(engine.within(LEASE.beat(), taking).await, Some(Ok(3)));
+}
+
+#[tokio::test]
+async fn a_leader_that_may_have_been_replaced_clears_no_lock_to_take_a_partition_back() {
+    for (slept, stays_locked) in [(Duration::ZERO, false), (2 * LEASE.length, true)] {
+        let engine = Arc::<Troubled>::default();
+        let leader = leader_of(2, &engine).await;
+        let ((to_owner, mut from_leader), (to_leader, from_owner)) =
+            (unbounded_channel(), unbounded_channel());
+        let (assignments, owner) = (leader.assignments(), layout::log::Incarnation(7));
+        let owner_dies = async {
+            assert!(assignments.assign(0, Some(owner)));
+            assert!(matches!(from_leader.recv().await, Some(ToOwner::Assign(..))));
+            engine.clock.advance(slept);
+            engine.is_locked.send_replace(true);
+            drop(to_leader);
+            std::future::pending::<()>().await;
+        };
+        engine
+            .within(slept + LEASE.look(), join(assignments.serve(owner, from_owner, to_owner), owner_dies))
+            .await;
+        assert_eq!((*engine.is_locked.borrow(), assignments.is_here(0)), (stays_locked, !stays_locked));
     }
 }
 
