@@ -80,7 +80,7 @@ pub(crate) async fn until_at_rest(
         return Ok(());
     }
     for _ in 0..RESTS_MAX {
-        clock.sleep_until(clock.now() + REST).await;
+        clock.sleep(REST).await;
         let now = written()?;
         if std::mem::replace(&mut last, now) == now {
             break;
@@ -180,8 +180,7 @@ mod tests {
     #[test]
     fn a_peak_counts_though_it_is_over_before_the_work() {
         let (clock, bytes) = (ManualClock::default(), Cell::new(0));
-        let mut working =
-            pin!(with_peak(&clock, || bytes.get(), clock.sleep_until(clock.now() + 3 * SAMPLE_EVERY)));
+        let mut working = pin!(with_peak(&clock, || bytes.get(), clock.sleep(3 * SAMPLE_EVERY)));
         for now in [10, 30, 20] {
             assert_eq!(working.as_mut().now_or_never(), None);
             bytes.set(now);

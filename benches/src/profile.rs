@@ -93,7 +93,7 @@ impl Profile {
             if SystemClock.now() > deadline {
                 return Err("perf does not end".into());
             }
-            SystemClock.sleep_until(SystemClock.now() + END_POLL).await;
+            SystemClock.sleep(END_POLL).await;
         }
         Ok(())
     }

@@ -239,7 +239,7 @@ impl Running {
                     format!("the partitions are not spread evenly over the servers: {owned:?}").into()
                 );
             }
-            SystemClock.sleep_until(SystemClock.now() + START_POLL).await;
+            SystemClock.sleep(START_POLL).await;
         }
     }
 
@@ -286,7 +286,7 @@ impl Running {
                     let (name, url) = (self.system.name(), endpoint.url());
                     return Err(format!("{name} does not answer at {url}: {failed}").into());
                 }
-                SystemClock.sleep_until(SystemClock.now() + START_POLL).await;
+                SystemClock.sleep(START_POLL).await;
             }
         }
         Ok(())

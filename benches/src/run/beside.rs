@@ -50,7 +50,7 @@ async fn take_turns([mut running, mut waiting]: [&mut Side; 2]) -> Result<(), Er
     while !(running.has_ended()? && waiting.has_ended()?) {
         waiting.signal(Signal::STOP)?;
         running.signal(Signal::CONT)?;
-        SystemClock.sleep_until(SystemClock.now() + TURN).await;
+        SystemClock.sleep(TURN).await;
         std::mem::swap(&mut running, &mut waiting);
     }
     Ok(())

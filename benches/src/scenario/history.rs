@@ -63,7 +63,7 @@ pub(super) async fn expiry(
     stage.extra(row, "keys left when the updates end", left as f64);
     let deadline = granted + after * EXPIRY_WAITS;
     while count(&stage.link, EVENTS).await? > 0 && SystemClock.now() < deadline {
-        SystemClock.sleep_until(SystemClock.now() + Duration::from_millis(200)).await;
+        SystemClock.sleep(Duration::from_millis(200)).await;
     }
     let left = count(&stage.link, EVENTS).await?;
     stage.extra(row, "keys left", left as f64);
@@ -110,7 +110,7 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
     let objects = fill(stage, OTHERS, UPDATED_OBJECTS, value_bytes).await?;
     let every = stage.scale.compact_every;
     // A disk that discards what was freed stalls for seconds after the store of the system before was removed, which would count as quiet.
-    SystemClock.sleep_until(SystemClock.now() + every / 3).await;
+    SystemClock.sleep(every / 3).await;
     let quiet = every * 2;
     let pace = Pace { clients: UPDATE_CLIENTS, time: every * 4, rate: Some(UPDATES_PER_SEC) };
     let (updates, link, began) = (updating(stage, &objects, pace), stage.link.clone(), SystemClock.now());

@@ -67,7 +67,7 @@ pub(super) async fn play(
     let pace = Pace { clients: CLIENTS, time: stage.scale.phase, rate: Some(CREATES_PER_SEC) };
     let failed = Rc::new(Cell::new(0_u32));
     let one_ends = async {
-        SystemClock.sleep_until(SystemClock.now() + stage.scale.phase / 2).await;
+        SystemClock.sleep(stage.scale.phase / 2).await;
         stage.running.end_server(going.place, going.is_killed).await
     };
     let (driven, ()) = tokio::try_join!(creating(&link, pace, going.grants, &objects, &failed), one_ends)?;
@@ -100,7 +100,7 @@ async fn creating(
                 async || if grants { grant(&turn).await } else { objects.create(&turn, 0).await.map(drop) };
             while create().await.is_err() {
                 failed.set(failed.get() + 1);
-                SystemClock.sleep_until(SystemClock.now() + RETRY_AFTER).await;
+                SystemClock.sleep(RETRY_AFTER).await;
             }
             Ok(Some(1))
         }

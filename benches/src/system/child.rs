@@ -68,7 +68,7 @@ impl Child {
                 if self.process.try_wait()?.is_some() {
                     return Ok(());
                 }
-                SystemClock.sleep_until(SystemClock.now() + STOP_POLL).await;
+                SystemClock.sleep(STOP_POLL).await;
             }
         }
         self.process.kill()?;

@@ -127,7 +127,7 @@ impl Tikv {
                 return Ok(Tikv { pd, processes });
             }
             processes.iter_mut().try_for_each(Child::lives)?;
-            SystemClock.sleep_until(SystemClock.now() + START_POLL).await;
+            SystemClock.sleep(START_POLL).await;
         }
         let logs: Vec<_> = processes.iter().map(Child::end_of_log).collect();
         Err(format!("TiKV does not begin to serve:\n{}", logs.join("\n")).into())

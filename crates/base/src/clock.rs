@@ -14,6 +14,11 @@ pub trait Clock: Send + Sync + 'static {
 
     /// Completes when `now()` has reached `deadline`.
     fn sleep_until(&self, deadline: Duration) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
+
+    /// Completes when `length` has passed since the call.
+    fn sleep(&self, length: Duration) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        self.sleep_until(self.now() + length)
+    }
 }
 
 /// What `work` comes to, unless `clock` reaches `deadline` before: then it is dropped. What is done counts, however late.

@@ -29,5 +29,5 @@ pub use planted::{Planted, plant};
 pub use planted::{PlantedBug, is_planted};
 pub use random::{Random, SeededRandom, SystemRandom};
 pub use room::{fit, fit_if_sparse, make_room};
-pub use tasks::{BeginOnDrop, Cancelled, Failure, Shutdown, Spawn, Supervisor, TaskKind};
+pub use tasks::{BeginOnDrop, Cancelled, Failure, Shutdown, Spawn, Supervisor, TaskKind, TaskOutcome};
 pub use trace::{TRACE, step, traced};

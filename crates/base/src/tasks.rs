@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::task::AbortHandle;
@@ -96,6 +96,24 @@ pub trait Spawn: Send + Sync + 'static {
     fn spawn(&self, name: &'static str, work: Pin<Box<dyn Future<Output = ()> + Send>>);
 }
 
+/// What a task ends with: a `Result`, or nothing where it cannot fail.
+pub trait TaskOutcome {
+    /// The error is the reason why it failed.
+    fn into_result(self) -> Result<(), String>;
+}
+
+impl TaskOutcome for () {
+    fn into_result(self) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+impl<E: std::fmt::Display> TaskOutcome for Result<(), E> {
+    fn into_result(self) -> Result<(), String> {
+        self.map_err(|error| error.to_string())
+    }
+}
+
 /// A task's work, with the reason why it failed.
 type Work = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
@@ -128,13 +146,12 @@ impl Supervisor {
     }
 
     /// Runs `work` as a task. An `Err`, or a panic, of an essential task is recorded and begins the shutdown.
-    pub fn spawn<F, E>(&self, name: &'static str, kind: TaskKind, work: F)
+    pub fn spawn<F>(&self, name: &'static str, kind: TaskKind, work: F)
     where
-        F: Future<Output = Result<(), E>> + Send + 'static,
-        E: std::fmt::Display + Send + 'static,
+        F: Future<Output: TaskOutcome> + Send + 'static,
     {
         // Of one type from here on, so that what runs a task is compiled once and not for each of them.
-        self.run(name, kind, Box::pin(work.map_err(|error| error.to_string())));
+        self.run(name, kind, Box::pin(work.map(TaskOutcome::into_result)));
     }
 
     fn run(&self, name: &'static str, kind: TaskKind, work: Work) {

@@ -83,7 +83,7 @@ impl Watch {
                 (Some(before), Some(now)) => Some(self.look(&before, now).await),
                 (_, now) => now,
             };
-            clock.sleep_until(clock.now() + LOOK_EVERY).await;
+            clock.sleep(LOOK_EVERY).await;
         }
     }
 

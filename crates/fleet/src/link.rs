@@ -4,7 +4,6 @@ mod dial;
 mod introduction;
 mod url;
 
-use std::convert::Infallible;
 use std::fmt::{self, Display, Formatter};
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -292,7 +291,7 @@ where
                 if self.lost(&trouble) {
                     warn!(trouble, "no connection to another server");
                 }
-                clock.sleep_until(clock.now() + pause).await;
+                clock.sleep(pause).await;
                 return false;
             }
         };
@@ -306,7 +305,7 @@ where
             biased;
             () = end.come() => {}
             // By then its name may resolve to where it is.
-            () = clock.sleep_until(clock.now() + self.settings.keepalive), if met == Met::Stranger => {}
+            () = clock.sleep(self.settings.keepalive), if met == Met::Stranger => {}
         }
         warn!(%peer, "the connection to another server has ended");
         self.lost(&format!("the connection to {peer} has ended"));
@@ -337,7 +336,6 @@ where
         self.settings.supervisor.spawn("peer connection", TaskKind::Request, async move {
             driven.await;
             drop(ended);
-            Ok::<(), Infallible>(())
         });
         let question =
             Request::get(origin.to_string()).body(B::default()).map_err(|error| error.to_string())?;

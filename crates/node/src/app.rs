@@ -260,7 +260,7 @@ async fn until_shown(store: &Store, clock: &dyn Clock) {
         debug!(%error, "what was loaded may not be shown yet");
         tokio::select! {
             _ = leading.wait_for(|leads| *leads) => {}
-            () = clock.sleep_until(clock.now() + ASK_AGAIN_AFTER) => {}
+            () = clock.sleep(ASK_AGAIN_AFTER) => {}
         }
     }
 }

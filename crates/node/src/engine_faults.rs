@@ -22,7 +22,7 @@ pub(crate) fn wrap(engine: Arc<dyn Engine>, clock: Arc<dyn Clock>) -> Result<Arc
     let (rates, seed) = parse(&text).map_err(|reason| format!("{VARIABLE}: {reason}"))?;
     let delay = move |time| {
         let clock = clock.clone();
-        let sleep = async move { clock.sleep_until(clock.now() + time).await };
+        let sleep = async move { clock.sleep(time).await };
         Box::pin(sleep) as std::pin::Pin<Box<dyn Future<Output = ()> + Send>>
     };
     let engine = FaultEngine::with_delay(engine, Arc::new(delay));

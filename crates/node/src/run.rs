@@ -174,7 +174,7 @@ async fn alive_for(
 ) {
     let (tls, peer_tls) = comeback.past().credentials.map_or((None, None), |last| (last.tls, last.peer_tls));
     let listeners = sockets.listeners(tls.as_ref(), peer_tls.as_ref());
-    let pause = world.clock.sleep_until(world.clock.now() + pause);
+    let pause = world.clock.sleep(pause);
     while_waiting(&open_to_clients(&listeners), why, pause).await;
 }
 

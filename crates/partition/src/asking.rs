@@ -140,7 +140,6 @@ impl Asking {
                 false => done.into_iter().for_each(|done| done.fail(&not_known(used))),
             }
             drop(unsettled);
-            Ok::<(), Infallible>(())
         });
     }
 

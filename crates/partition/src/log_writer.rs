@@ -280,7 +280,7 @@ impl LogWriter {
     }
 
     async fn pause(&self, pause: &mut Duration) {
-        self.clock.sleep_until(self.clock.now() + *pause).await;
+        self.clock.sleep(*pause).await;
         *pause = (*pause * 2).min(PAUSE_MAX);
     }
 }

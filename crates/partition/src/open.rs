@@ -228,7 +228,7 @@ impl Store {
                 {
                     warn!(reason, "the store cannot be loaded yet");
                     let clock = &opening.world.clock;
-                    clock.sleep_until(clock.now() + LOAD_AGAIN_AFTER).await;
+                    clock.sleep(LOAD_AGAIN_AFTER).await;
                 }
                 loaded => break loaded?,
             }

@@ -179,7 +179,6 @@ impl Ownership {
                         recalls.lock().remove(&tenure);
                         line.say(FromOwner::Released(tenure));
                         drop(alive);
-                        Ok::<(), Infallible>(())
                     });
                 }
                 Some(ToOwner::Recall(tenure)) => {
@@ -195,7 +194,6 @@ impl Ownership {
                     self.opening.world.supervisor.spawn("lease keys", TaskKind::Request, async move {
                         let detached = ownership.delete_attached(tenure, recalled, lease, count).await;
                         line.say(FromOwner::Detached(tenure, request, detached));
-                        Ok::<(), Infallible>(())
                     });
                 }
             }

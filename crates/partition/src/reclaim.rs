@@ -119,7 +119,7 @@ impl Reclaimer {
                 biased;
                 changed = compactions.changed() => if changed.is_err() { return Ok(()) },
                 // Nobody says when a reader has ended.
-                () = self.clock.sleep_until(self.clock.now() + RETRY_AFTER), if is_held_up => {}
+                () = self.clock.sleep(RETRY_AFTER), if is_held_up => {}
             }
         }
     }
@@ -154,7 +154,7 @@ impl Reclaimer {
                 Err(ReadFailure::Closed(reason)) => return Err(Failure { task: "reclaim", reason }),
                 Err(error) => {
                     warn!(partition = self.partition.0, error = %error, "reclaiming is held up");
-                    self.clock.sleep_until(self.clock.now() + RETRY_AFTER).await;
+                    self.clock.sleep(RETRY_AFTER).await;
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::{Clock, Failure, Supervisor};
+use base::{Clock, Failure, Supervisor, before};
 use engine::{Engine, Snapshot};
 use layout::KeySpace;
 use layout::log::{Incarnation, PartitionId};
@@ -385,11 +385,7 @@ impl Shared {
             return true;
         }
         let late = clock.now() + BEHIND_TIME_MAX;
-        tokio::select! {
-            biased;
-            () = self.shows(revision) => true,
-            () = clock.sleep_until(late) => false,
-        }
+        before(clock, late, self.shows(revision)).await.is_some()
     }
 
     /// Completes when everything through `revision` is visible here, and every follower was told. Cancel-safe.

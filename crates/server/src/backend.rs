@@ -1,7 +1,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use base::{BeginOnDrop, Clock, Random, Shutdown, Supervisor};
+use base::{BeginOnDrop, Clock, Random, Shutdown, Supervisor, before};
 use engine::{Engine, ReadError};
 use futures_util::future::OptionFuture;
 use model::{ReadRevision, Revision};
@@ -172,12 +172,7 @@ impl Backend {
     /// Whether the engine answers: it has to show what is durable now.
     pub(crate) async fn check_engine(&self) -> Result<(), ReadError> {
         let late = self.clock.now() + self.config.request_timeout;
-        tokio::select! {
-            biased;
-            shown = self.engine.snapshot() => shown.map(drop),
-            () = self.clock.sleep_until(late) => {
-                Err(ReadError::Unavailable("it has not answered in time".to_owned()))
-            }
-        }
+        let shown = before(self.clock.as_ref(), late, self.engine.snapshot()).await;
+        shown.ok_or_else(|| ReadError::Unavailable("it has not answered in time".to_owned()))?.map(drop)
     }
 }

@@ -1,6 +1,5 @@
 //! Files that are read again when they change.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -81,12 +80,11 @@ pub(crate) fn follow(followed: Arc<impl Followed>, clock: Arc<dyn Clock>, superv
     supervisor.spawn("files", TaskKind::Essential, async move {
         let following = async {
             loop {
-                clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+                clock.sleep(LOOK_INTERVAL).await;
                 look(&followed).await;
             }
         };
         let _: Result<(), _> = shutdown.or(following).await;
-        Ok::<(), Infallible>(())
     });
 }
 

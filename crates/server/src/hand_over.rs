@@ -1,7 +1,6 @@
 //! A leader that stops gives the lead up as soon as no call needs it, however long its clients take for their answers
 //! ([ADR 0040](../../../docs/adr/0040-the-lead-goes-before-the-clients.md)).
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -54,7 +53,6 @@ impl HandOver {
         supervisor.spawn("hand-over", TaskKind::Essential, async move {
             // A store that nobody holds is given up by itself.
             let _ = drained.or(handing_over).await;
-            Ok::<(), Infallible>(())
         });
         hand_over
     }

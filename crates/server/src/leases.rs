@@ -140,7 +140,7 @@ impl Leases {
         tokio::select! {
             biased;
             _ = ended.changed() => Ok(vec![None]),
-            () = clock.sleep_until(clock.now() + patience) => Err(EtcdError::Timeout.into()),
+            () = clock.sleep(patience) => Err(EtcdError::Timeout.into()),
         }
     }
 

@@ -21,7 +21,6 @@ pub(crate) mod remote;
 pub(crate) mod service;
 mod standing;
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -147,7 +146,7 @@ impl Peers {
         let owners = Arc::new(Owners::new(own.incarnation, settings.clone(), drained.clone()));
         let known = peers_of(store, &own, (&supervisor, &drained));
         let driven = driver.run(known, drained.clone());
-        supervisor.spawn("link", TaskKind::Essential, forever(driven));
+        supervisor.spawn("link", TaskKind::Essential, driven);
 
         let given_up = gives_up(&supervisor, (clock.clone(), drained.clone()));
         let standing = Standing::new(leads, (shutdown.clone(), given_up), clock.clone(), link.clone());
@@ -166,7 +165,7 @@ impl Peers {
             async move { question.ask().await }
         };
         let (asks, asking) = fleet::asks(ask, drained.clone());
-        supervisor.spawn("questions", TaskKind::Essential, forever(asking));
+        supervisor.spawn("questions", TaskKind::Essential, asking);
         store.ask_through(Arc::new(ask::Leader { asks }));
 
         let feeds = Arc::new(Feeds::default());
@@ -194,7 +193,7 @@ impl Peers {
             let (store, clock, own) = (store.clone(), clock.clone(), own.clone());
             let owning =
                 own::Owning { store, link, clock, cluster_id, own, asks: metrics.revision_asks.clone() };
-            supervisor.spawn("owning", TaskKind::Essential, forever(owning.run(shutdown.clone())));
+            supervisor.spawn("owning", TaskKind::Essential, owning.run(shutdown.clone()));
         }
 
         let (sender, leaderless) = watch::channel(Leaderless::default());
@@ -205,7 +204,7 @@ impl Peers {
         let silence = async move {
             let _ = shut.or(async { tokio::join!(silence, blindness) }).await;
         };
-        supervisor.spawn("leaderless", TaskKind::Essential, forever(silence));
+        supervisor.spawn("leaderless", TaskKind::Essential, silence);
 
         let members = Mutex::new(Members::new(fleet.leader_lease));
         let peers = Arc::new(Peers {
@@ -238,7 +237,7 @@ impl Peers {
             clock: clock.clone(),
             supervisor: supervisor.clone(),
         };
-        supervisor.spawn("balance", TaskKind::Essential, forever(balance.run(shutdown.clone())));
+        supervisor.spawn("balance", TaskKind::Essential, balance.run(shutdown.clone()));
         let heartbeat = heartbeat::Heartbeat::new(peers.clone(), store.clone(), clock);
         supervisor.spawn("membership", TaskKind::Essential, heartbeat.run(engine, shutdown));
         peers
@@ -294,7 +293,7 @@ impl Peers {
             let (supervisor, drained) = &self.tasks;
             let messages = self.metrics.forwarding_messages.clone();
             let taking = packed::open(connection.clone(), drained.clone(), messages);
-            supervisor.spawn("calls for a member", TaskKind::Request, forever(taking));
+            supervisor.spawn("calls for a member", TaskKind::Request, taking);
         }
         queue
     }
@@ -337,22 +336,16 @@ pub(crate) struct Outgoing {
     questions: ask::Streams,
 }
 
-/// Runs what cannot fail.
-async fn forever(work: impl Future<Output = ()>) -> Result<(), Infallible> {
-    work.await;
-    Ok(())
-}
-
 /// Given some time after this process was asked to stop, or when no call is under way any more.
 fn gives_up(supervisor: &Supervisor, (clock, drained): (Arc<dyn Clock>, Shutdown)) -> Shutdown {
     let (shutdown, given_up) = (supervisor.shutdown().clone(), Shutdown::new());
     let given = given_up.clone();
     let waits = async move {
         shutdown.begun().await;
-        let _ = drained.or(clock.sleep_until(clock.now() + LOOKS_FOR_LEADER_MAX)).await;
+        let _ = drained.or(clock.sleep(LOOKS_FOR_LEADER_MAX)).await;
         given.begin();
     };
-    supervisor.spawn("patience", TaskKind::Essential, forever(waits));
+    supervisor.spawn("patience", TaskKind::Essential, waits);
     given_up
 }
 
@@ -387,7 +380,7 @@ fn peers_of(
         shutdown.begun().await;
         let _ = until.or(looks.look_for_leaders()).await;
     };
-    supervisor.spawn("last leaders", TaskKind::Essential, forever(looking));
+    supervisor.spawn("last leaders", TaskKind::Essential, looking);
     let mut leader = store.leader();
     let (peers, known) = watch::channel(peer_of(&leader.borrow_and_update()));
     let drained = drained.clone();
@@ -395,7 +388,6 @@ fn peers_of(
         while let Ok(Ok(())) = drained.or(leader.changed()).await {
             peers.send_replace(peer_of(&leader.borrow_and_update()));
         }
-        Ok::<(), Infallible>(())
     });
     known
 }

@@ -5,7 +5,6 @@
 //! that is damaged is refused by itself. So the alarm would take from clients what is whole, too.
 
 use std::collections::HashSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,17 +141,17 @@ impl Scrubber {
         bytes_per_sec: u64,
         clock: Arc<dyn Clock>,
         (mut leading, shutdown): (watch::Receiver<bool>, Shutdown),
-    ) -> Result<(), Infallible> {
+    ) {
         let mut pass_begun = clock.now();
         loop {
             // One of several servers is enough: they have the same records.
             match shutdown.or(leading.wait_for(|leads| *leads)).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(_)) | Err(_) => return Ok(()),
+                Ok(Err(_)) | Err(_) => return,
             }
             let begun = clock.now();
             let next = match shutdown.or(self.part()).await {
-                Err(_) | Ok(Err(CheckFailure::Read(ReadError::Closed(_)))) => return Ok(()),
+                Err(_) | Ok(Err(CheckFailure::Read(ReadError::Closed(_)))) => return,
                 Ok(Ok(Done { bytes, ends_pass })) => {
                     let next = begun + time_for(bytes.max(PART_BYTES_MIN), bytes_per_sec);
                     match ends_pass {
@@ -171,7 +170,7 @@ impl Scrubber {
             };
             let next = next.max(rested_at(begun, clock.now()));
             if shutdown.or(clock.sleep_until(next)).await.is_err() {
-                return Ok(());
+                return;
             }
         }
     }

@@ -1,4 +1,3 @@
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
@@ -6,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use base::{Clock, Outbox, Shutdown, TaskKind, outbox};
+use base::{Clock, Outbox, Shutdown, TaskKind, before, outbox};
 use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -107,14 +106,10 @@ impl Server {
         self.shared.grpc.stop().await;
         self.shared.backend.stopping.begin();
         connections.close();
-        tokio::select! {
-            biased;
-            () = connections.wait() => {}
-            () = clock.sleep_until(clock.now() + DRAIN_MAX) => {
-                warn!(connections = connections.len(), "cutting connections that have not ended");
-                cut.begin();
-                connections.wait().await;
-            }
+        if before(clock.as_ref(), clock.now() + DRAIN_MAX, connections.wait()).await.is_none() {
+            warn!(connections = connections.len(), "cutting connections that have not ended");
+            cut.begin();
+            connections.wait().await;
         }
         accepted
     }
@@ -174,7 +169,6 @@ impl Server {
                             None => work.await,
                         }
                         drop(token);
-                        Ok::<(), Infallible>(())
                     });
                 }
                 // The client has gone again; the next one may be there.
@@ -185,7 +179,7 @@ impl Server {
                     if failures >= ACCEPT_FAILURES_MAX {
                         return Err(ServeError::Accept(error));
                     }
-                    let _ = shutdown.or(clock.sleep_until(clock.now() + ACCEPT_RETRY_AFTER)).await;
+                    let _ = shutdown.or(clock.sleep(ACCEPT_RETRY_AFTER)).await;
                 }
             }
         }

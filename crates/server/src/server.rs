@@ -1,4 +1,3 @@
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -157,7 +156,6 @@ impl Server {
 
 /// Keeps a timer that is earlier than what requests set: tokio wakes the thread that waits for the network for each timer
 /// that is the earliest, which would be that of every request where there is one at a time.
-async fn always_a_timer(clock: Arc<dyn Clock>, shutdown: Shutdown) -> Result<(), Infallible> {
-    while shutdown.or(clock.sleep_until(clock.now() + TIMER_INTERVAL)).await.is_ok() {}
-    Ok(())
+async fn always_a_timer(clock: Arc<dyn Clock>, shutdown: Shutdown) {
+    while shutdown.or(clock.sleep(TIMER_INTERVAL)).await.is_ok() {}
 }

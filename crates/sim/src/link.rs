@@ -1,7 +1,6 @@
 //! How a process that does not lead hears of the one that does: over a network that delays, loses and breaks off.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -192,7 +191,7 @@ async fn catch_up(host: &Host, store: &Store, through: Revision) -> Result<(), O
 }
 
 /// Has a process own partitions for whoever leads, until it leads or stops.
-pub(crate) async fn own(host: Host, store: Store, shutdown: Shutdown) -> Result<(), Infallible> {
+pub(crate) async fn own(host: Host, store: Store, shutdown: Shutdown) {
     let (mut leading, mut leader) = (store.leading(), store.leader());
     while !*leading.borrow_and_update() && !shutdown.has_begun() {
         let incarnation = leader.borrow_and_update().as_ref().map(|leader| leader.incarnation);
@@ -208,7 +207,6 @@ pub(crate) async fn own(host: Host, store: Store, shutdown: Shutdown) -> Result<
         }
         host.world().linger(PAUSE_MAX).await;
     }
-    Ok(())
 }
 
 /// Owns what this leader assigns, until the line breaks or it is `over`, or all is given back because the process stops.

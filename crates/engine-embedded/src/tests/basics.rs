@@ -232,7 +232,7 @@ async fn near_a_quota_what_is_dead_is_given_back_unasked_before_it_is_a_third() 
     let late = SystemClock.now() + Duration::from_secs(60);
     while engine.usage().total_bytes > QUOTA / 10 * 9 {
         assert!(SystemClock.now() < late, "{:?}", engine.usage());
-        SystemClock.sleep_until(SystemClock.now() + Duration::from_millis(5)).await;
+        SystemClock.sleep(Duration::from_millis(5)).await;
     }
 }
 

@@ -226,7 +226,7 @@ async fn ask<T>(
         if SystemClock.now() >= late {
             return Err(PartitionFailure::Undetermined(why));
         }
-        SystemClock.sleep_until(SystemClock.now() + ASK_AGAIN_AFTER).await;
+        SystemClock.sleep(ASK_AGAIN_AFTER).await;
         turn += 1;
         let connected = client.connect_in_turn(turn).await;
         channel = connected.map_err(|gone| PartitionFailure::Undetermined(format!("{why}; then {gone}")))?;

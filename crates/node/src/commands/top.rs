@@ -113,7 +113,7 @@ async fn look_twice(source: &Source, arguments: &TopArguments) -> Result<Summary
         source.look().await.map_err(failed)
     };
     let before = look().await?;
-    SystemClock.sleep_until(SystemClock.now() + arguments.interval).await;
+    SystemClock.sleep(arguments.interval).await;
     Ok(Summary::of(Some(&before), look().await?))
 }
 

@@ -1,4 +1,3 @@
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +50,6 @@ pub(super) fn keep_forgetting(
     };
     supervisor.spawn("tikv-gc", TaskKind::Essential, async move {
         let _stops = shutdown.or(forget_old_versions(reclaim, leading, interval, &*clock)).await;
-        Ok::<(), Infallible>(())
     });
 }
 
@@ -91,7 +89,7 @@ async fn connect(settings: engine_tikv::Config, clock: &dyn Clock) -> Result<Tik
                 waited = true;
             }
         }
-        clock.sleep_until(clock.now() + PAUSE).await;
+        clock.sleep(PAUSE).await;
     }
 }
 
@@ -123,7 +121,7 @@ async fn forget_old_versions<Reclaimed: Future<Output = Result<(), ReadError>>>(
     let soon = interval.min(COLLECTION_OVERDUE_MAX);
     let mut pause = soon;
     loop {
-        clock.sleep_until(clock.now() + pause).await;
+        clock.sleep(pause).await;
         pause = interval;
         if let Err(error) = reclaim().await {
             warn!(%error, "old versions were not given up");

@@ -121,9 +121,9 @@ impl Assigned {
     ) -> End {
         let world = &office.opening.world;
         let shutdown = world.supervisor.shutdown().clone();
-        let mut late = world.clock.sleep_until(world.clock.now() + HAND_OVER_TIME_MAX);
+        let mut late = world.clock.sleep(HAND_OVER_TIME_MAX);
         let (mut waits, mut is_recalled) = (true, false);
-        let mut look = world.clock.sleep_until(world.clock.now() + SETTLE_TIME_MAX);
+        let mut look = world.clock.sleep(SETTLE_TIME_MAX);
         let mut oldest = None;
         let mut recalled = self.recalled.clone();
         loop {
@@ -163,7 +163,7 @@ impl Assigned {
                         return End::Failed;
                     }
                     oldest = still;
-                    look = world.clock.sleep_until(world.clock.now() + SETTLE_TIME_MAX);
+                    look = world.clock.sleep(SETTLE_TIME_MAX);
                     false
                 }
                 () = becomes_true(&mut recalled), if !is_recalled => true,
@@ -177,7 +177,7 @@ impl Assigned {
             };
             if recall {
                 self.say(ToOwner::Recall(self.tenure));
-                late = world.clock.sleep_until(world.clock.now() + HAND_OVER_TIME_MAX);
+                late = world.clock.sleep(HAND_OVER_TIME_MAX);
                 (waits, is_recalled) = (true, true);
             }
         }

@@ -210,7 +210,7 @@ impl Candidate {
                     opening.leadership.release();
                     self.owned.reopen();
                     let clock = &opening.world.clock;
-                    clock.sleep_until(clock.now() + PAUSE).await;
+                    clock.sleep(PAUSE).await;
                 }
                 Err(failure) => return Err(failure),
             }

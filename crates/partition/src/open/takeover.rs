@@ -166,10 +166,7 @@ impl Opening {
     /// Completes when it is time to look at the log again.
     async fn next_look(&self, lease: LeaderLease) {
         let clock = &self.world.clock;
-        tokio::select! {
-            () = clock.sleep_until(clock.now() + lease.look()) => {}
-            () = self.role.asked_to_look() => {}
-        }
+        before(clock.as_ref(), clock.now() + lease.look(), self.role.asked_to_look()).await;
     }
 
     /// Tells this process of each new leader, without ever becoming one. Returns only where there is no other one to look for.
@@ -194,7 +191,7 @@ impl Opening {
     async fn silence_ends(&self, lease: LeaderLease, last: Slot) {
         let clock = &self.world.clock;
         loop {
-            clock.sleep_until(clock.now() + lease.look()).await;
+            clock.sleep(lease.look()).await;
             if self.newest(PartitionId::SYSTEM, last).await.is_ok_and(|(slot, _)| slot != last) {
                 return;
             }
@@ -245,7 +242,7 @@ impl Opening {
         let Some(silence) = seen else { return self.newest(system, Slot(0)).await };
         let known = silence.after;
         let held_up_for_a_lease = async {
-            clock.sleep_until(clock.now() + lease.look()).await;
+            clock.sleep(lease.look()).await;
             loop {
                 // It may have written more before the lock. Found only in the end, that would begin the silence anew.
                 let after = silence.after.next();
@@ -273,7 +270,7 @@ impl Opening {
         while !(self.system_record(silence.after).await.is_ok()
             && self.world.engine.time().await.is_ok_and(|now| silence.lasts_a_lease(now, lease)))
         {
-            clock.sleep_until(clock.now() + lease.look()).await;
+            clock.sleep(lease.look()).await;
         }
     }
 
@@ -287,7 +284,7 @@ impl Opening {
             {
                 return now;
             }
-            clock.sleep_until(clock.now() + lease.look()).await;
+            clock.sleep(lease.look()).await;
         }
     }
 
@@ -355,7 +352,7 @@ impl Opening {
                 tokio::select! {
                     biased;
                     _ = &mut is_done => return Ok::<_, OpenFailure>(slots),
-                    () = clock.sleep_until(clock.now() + lease.beat()) => {}
+                    () = clock.sleep(lease.beat()) => {}
                 }
                 let begun = self.leadership.begin_record().await.unwrap_or(None);
                 slots.extend(self.beat(log, begun, &[]).await?.ok());
@@ -423,7 +420,7 @@ impl Opening {
                     if is_early() =>
                 {
                     debug!(error, "a part of the takeover is tried again");
-                    self.world.clock.sleep_until(self.world.clock.now() + AGAIN_AFTER).await;
+                    self.world.clock.sleep(AGAIN_AFTER).await;
                 }
                 done => return done,
             }
@@ -437,7 +434,7 @@ impl Opening {
             match self.world.engine.time().await {
                 Err(ReadError::Unavailable(error)) => {
                     debug!(error, "the engine does not tell its time");
-                    self.world.clock.sleep_until(self.world.clock.now() + AGAIN_AFTER).await;
+                    self.world.clock.sleep(AGAIN_AFTER).await;
                 }
                 told => return Ok(told.map_err(ReadFailure::from)?),
             }

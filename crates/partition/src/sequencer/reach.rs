@@ -1,7 +1,6 @@
 //! Which logs a sequencer writes, and how it gets hold of them.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 
 use base::{PlantedBug, Supervisor, TaskKind, is_planted};
@@ -121,7 +120,6 @@ impl Sequencer {
                     unsent.0.fail(stopping);
                 }
             }
-            Ok::<(), Infallible>(())
         });
     }
 

@@ -42,7 +42,7 @@ impl Heartbeat {
     pub(super) async fn due(&self) {
         self.clock.sleep_until(self.next).await;
         while self.stopping.has_begun() && !is_anybody_in(&self.room) {
-            self.clock.sleep_until(self.clock.now() + self.interval).await;
+            self.clock.sleep(self.interval).await;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::{PlantedBug, is_planted};
+use base::{PlantedBug, before, is_planted};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use model::{Key, KeyRange, LeaseId};
@@ -57,10 +57,9 @@ impl UserKeys {
             return Ok(Detached { deleted, left });
         }
         let late = self.clock.now() + EARLIER_BATCHES_TIME_MAX;
-        tokio::select! {
-            biased;
-            () = earlier_batches => Ok(Detached { deleted, left: self.attached_count(lease) }),
-            () = async { self.clock.sleep_until(late).await } => Err(TxnFailure::Undetermined(format!(
+        match before(self.clock.as_ref(), late, earlier_batches).await {
+            Some(()) => Ok(Detached { deleted, left: self.attached_count(lease) }),
+            None => Err(TxnFailure::Undetermined(format!(
                 "a write that may put a key on the lease {lease} is still on its way"
             ))),
         }
@@ -91,7 +90,7 @@ impl UserKeys {
             if tries == DETACH_TRIES_MAX || self.assignments.is_stranded(place) {
                 return Err(failure);
             }
-            self.clock.sleep_until(self.clock.now() + DETACH_AGAIN_AFTER).await;
+            self.clock.sleep(DETACH_AGAIN_AFTER).await;
         }
     }
 }

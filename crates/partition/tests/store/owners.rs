@@ -255,7 +255,7 @@ fn way_to(engine: Arc<MemoryEngine>, clock: &Arc<ManualClock>) -> Arc<FaultEngin
     let clock = clock.clone();
     let delay = move |length| -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let clock = clock.clone();
-        Box::pin(async move { clock.sleep_until(clock.now() + length).await })
+        Box::pin(async move { clock.sleep(length).await })
     };
     Arc::new(FaultEngine::with_delay(engine, Arc::new(delay)))
 }

@@ -129,7 +129,7 @@ impl Caller {
             if clock.now() >= late {
                 return false;
             }
-            clock.sleep_until(clock.now() + ROOM_AGAIN_AFTER).await;
+            clock.sleep(ROOM_AGAIN_AFTER).await;
         }
         true
     }

@@ -166,7 +166,7 @@ where
 }
 
 async fn discard_is_late(clock: Arc<dyn Clock>) {
-    clock.sleep_until(clock.now() + DISCARD_TIME_MAX).await;
+    clock.sleep(DISCARD_TIME_MAX).await;
 }
 
 #[cfg(test)]

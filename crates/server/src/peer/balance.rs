@@ -132,7 +132,7 @@ impl Balance {
             tokio::select! {
                 biased;
                 changed = owners.changed() => if changed.is_err() { return },
-                () = self.clock.sleep_until(self.clock.now() + LOOK_EVERY) => {
+                () = self.clock.sleep(LOOK_EVERY) => {
                     let (keys, now) = (&self.store.keys, self.clock.now());
                     rates.observe(now, (0..keys.partition_count()).map(|place| keys.load_of(place).changes));
                     // A new owner waits until it sees all that came before, and would count as having failed.
@@ -161,7 +161,7 @@ impl Balance {
             let now = owners.borrow_and_update().clone();
             self.tell(&now);
             let pause = TELL_PAUSE_PER_PARTITION * u32::try_from(now.len()).unwrap_or(u32::MAX);
-            self.clock.sleep_until(self.clock.now() + pause).await;
+            self.clock.sleep(pause).await;
         }
     }
 
@@ -229,7 +229,6 @@ impl Balance {
             if let Err(error) = keys.split(border).await {
                 warn!(%error, "a partition is not split; it is looked at again later");
             }
-            Ok::<(), std::convert::Infallible>(())
         });
     }
 

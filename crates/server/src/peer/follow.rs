@@ -115,7 +115,7 @@ impl Following {
                 Ok(()) => self.owners.other_than(&said).await,
                 Err(error) => {
                     debug!(%error, "the partitions cannot be looked up");
-                    self.clock.sleep_until(self.clock.now() + self.interval).await;
+                    self.clock.sleep(self.interval).await;
                 }
             }
         }
@@ -146,7 +146,7 @@ impl Following {
     async fn follow_logs(&self) -> Lost {
         let mut pause = self.patience;
         loop {
-            self.clock.sleep_until(self.clock.now() + pause).await;
+            self.clock.sleep(pause).await;
             pause = self.interval;
             let published = self.store.published_by_leader();
             self.heard.of(published);
@@ -285,7 +285,7 @@ impl Following {
             let taken = tokio::select! {
                 biased;
                 taken = &mut taking => taken,
-                () = self.clock.sleep_until(self.clock.now() + HELD_UP_TIME_MAX) => {
+                () = self.clock.sleep(HELD_UP_TIME_MAX) => {
                     // Whoever hears from here had better hear from somebody else.
                     passes_on = None;
                     self.held_up.send_replace(true);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use base::{Clock, Shutdown};
+use base::{Clock, Shutdown, before};
 use engine::Engine;
 use fleet::{Member, Refused};
 use partition::{Store, System};
@@ -180,11 +180,7 @@ impl Heartbeat {
         let Some(connection) = self.peers.standing.link.connection() else { return Ok(()) };
         let leader = connection.peer.clone();
         let begun = self.clock.now();
-        let answer = tokio::select! {
-            biased;
-            answer = join(&self.peers, connection, false) => answer,
-            () = self.clock.sleep_until(self.clock.now() + time_max) => Err("no answer in time".to_owned()),
-        };
+        let answer = join(&self.peers, connection, false, (self.clock.as_ref(), time_max)).await;
         match answer {
             Ok(JoinResponse { refusal, cluster_id, members, alarms, protocol, protocol_oldest, .. }) => {
                 let id = fleet::member_id(self.peers.cluster_id, &leader.name);
@@ -275,14 +271,9 @@ impl Heartbeat {
 
     async fn say_goodbye(&self) {
         let Some(connection) = self.peers.standing.link.connection() else { return };
-        let late = self.clock.now() + GOODBYE_TIME_MAX;
-        let said = tokio::select! {
-            biased;
-            said = join(&self.peers, connection, true) => said.map(drop),
-            () = self.clock.sleep_until(late) => Err("no answer in time".to_owned()),
-        };
+        let said = join(&self.peers, connection, true, (self.clock.as_ref(), GOODBYE_TIME_MAX)).await;
         match said {
-            Ok(()) => info!("the leader knows that this server stops"),
+            Ok(_) => info!("the leader knows that this server stops"),
             Err(error) => debug!(error, "the leader was not told that this server stops"),
         }
     }
@@ -307,24 +298,26 @@ pub(crate) async fn ask_for_alarms(peers: &Peers, system: &System, clock: &dyn C
         return;
     }
     let Some(connection) = peers.standing.link.connection() else { return };
-    let late = clock.now() + ALARMS_TIME_MAX;
-    tokio::select! {
-        biased;
-        answer = join(peers, connection, false) => match answer {
-            Ok(JoinResponse { refusal, alarms, .. }) if refusal == Refusal::None as i32 => hear_of(system, alarms),
-            Ok(_) => {}
-            Err(error) => debug!(error, "the leader does not say which alarms are raised"),
-        },
-        () = clock.sleep_until(late) => {}
+    match join(peers, connection, false, (clock, ALARMS_TIME_MAX)).await {
+        Ok(JoinResponse { refusal, alarms, .. }) if refusal == Refusal::None as i32 => {
+            hear_of(system, alarms)
+        }
+        Ok(_) => {}
+        Err(error) => debug!(error, "the leader does not say which alarms are raised"),
     }
 }
 
-async fn join(peers: &Peers, connection: Connection, leaves: bool) -> Result<JoinResponse, String> {
+async fn join(
+    peers: &Peers,
+    connection: Connection,
+    leaves: bool,
+    (clock, time_max): (&dyn Clock, Duration),
+) -> Result<JoinResponse, String> {
     let member = Some(member_to_wire(peers.own.clone()));
     let protocol_oldest = protocol::OWN.oldest;
     let request = JoinRequest { cluster_id: peers.cluster_id, member, leaves, protocol_oldest };
-    let answered = remote::client(connection).join(request).await;
-    answered.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+    let answered = before(clock, clock.now() + time_max, remote::client(connection).join(request)).await;
+    answered.ok_or("no answer in time")?.map(tonic::Response::into_inner).map_err(|status| status.to_string())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Clock, Shutdown};
+use base::{Clock, Shutdown, before};
 use fleet::Member;
 use futures_util::stream::{self, Stream, StreamExt};
 use partition::{FromOwner, Store};
@@ -55,7 +55,7 @@ impl Owning {
                 tokio::select! {
                     biased;
                     _ = leading.changed() => {}
-                    () = self.clock.sleep_until(self.clock.now() + AGAIN_AFTER) => {}
+                    () = self.clock.sleep(AGAIN_AFTER) => {}
                 }
             };
             // Whoever has a connection with a leader that takes no owners tries again after the pause as well.
@@ -110,15 +110,10 @@ impl Owning {
     ) -> Result<Streaming<OwnResponse>, String> {
         let mut client = remote::client(connection);
         let beginning = client.own(self.requests(from_here));
-        tokio::select! {
-            biased;
-            begun = beginning => match begun {
-                Ok(response) => Ok(response.into_inner()),
-                Err(status) => Err(format!("{}: {}", status.code(), status.message())),
-            },
-            () = self.clock.sleep_until(self.clock.now() + BEGIN_TIME_MAX) => {
-                Err("the leader did not begin it in time".to_owned())
-            }
+        match before(self.clock.as_ref(), self.clock.now() + BEGIN_TIME_MAX, beginning).await {
+            Some(Ok(response)) => Ok(response.into_inner()),
+            Some(Err(status)) => Err(format!("{}: {}", status.code(), status.message())),
+            None => Err("the leader did not begin it in time".to_owned()),
         }
     }
 

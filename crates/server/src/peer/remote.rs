@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::{Service, http::Uri};
 
-use super::{Connection, Link, forever};
+use super::{Connection, Link};
 
 /// The largest message that is taken from another member: a batch holds a few MiB of requests, or one request of the largest
 /// size that can be configured.
@@ -50,7 +50,7 @@ impl MemberLink {
         let url = member.peer_urls.first().cloned().unwrap_or_default();
         let (peer, known) = watch::channel(Some(Peer { name: member.name.clone(), term: 0, url }));
         let driven = driver.run(known, shutdown.clone());
-        settings.supervisor.spawn("link", TaskKind::Request, forever(driven));
+        settings.supervisor.spawn("link", TaskKind::Request, driven);
         MemberLink { link, _peer: peer }
     }
 

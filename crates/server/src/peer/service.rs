@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::{Clock, TaskKind};
+use base::{Clock, TaskKind, before};
 use fleet::{Member, Refused};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use http::{Request as HttpRequest, Response as HttpResponse};
@@ -79,7 +79,7 @@ impl PeerService {
         self.check_cluster(cluster_id)?;
         let Backend { store, clock, stopping, .. } = self.backend.as_ref();
         let mut leading = store.leading();
-        let in_vain = async { stopping.or(clock.sleep_until(clock.now() + ABOUT_TO_LEAD_TIME_MAX)).await };
+        let in_vain = async { stopping.or(clock.sleep(ABOUT_TO_LEAD_TIME_MAX)).await };
         tokio::select! {
             biased;
             Ok(_) = leading.wait_for(|leads| *leads) => Ok(()),
@@ -91,11 +91,8 @@ impl PeerService {
     async fn passes_on(&self, cluster_id: u64) -> Result<(), Status> {
         self.check_cluster(cluster_id)?;
         let clock = self.backend.clock.as_ref();
-        tokio::select! {
-            biased;
-            () = self.peers.feeds.passing_on() => Ok(()),
-            () = clock.sleep_until(clock.now() + PASSING_ON_TIME_MAX) => Err(nothing_to_pass_on()),
-        }
+        let late = clock.now() + PASSING_ON_TIME_MAX;
+        before(clock, late, self.peers.feeds.passing_on()).await.ok_or_else(nothing_to_pass_on)
     }
 
     /// What is the newest, if this process leads.
@@ -248,7 +245,7 @@ impl Peer for PeerService {
         let (to_member, mut from_here) = mpsc::unbounded_channel();
         let serving = serve_owner(self.clone(), member, said, to_member);
         let supervisor = &self.backend.supervisor;
-        supervisor.spawn("owner", TaskKind::Request, super::forever(serving));
+        supervisor.spawn("owner", TaskKind::Request, serving);
         let items = stream::poll_fn(move |context| {
             let _until_its_last_tenure_has_ended = &lead;
             from_here.poll_recv(context)
@@ -266,7 +263,7 @@ impl Peer for PeerService {
         let stopping = self.backend.stopping.clone();
         let turns = request.extensions().get::<Arc<Turns>>().cloned().unwrap_or_default();
         let serving = serving::serve((self.calls.clone(), turns), request.into_inner(), to_member, stopping);
-        self.backend.supervisor.spawn("calls of a member", TaskKind::Request, super::forever(serving));
+        self.backend.supervisor.spawn("calls of a member", TaskKind::Request, serving);
         let items = stream::poll_fn(move |context| from_here.poll_recv(context));
         Ok(Response::new(items.map(Ok).boxed()))
     }
@@ -355,6 +352,6 @@ async fn falls_silent(peers: &Peers, clock: &dyn Clock, member: &Member) {
             return;
         }
         was_heard |= is_heard;
-        clock.sleep_until(clock.now() + peers.fleet.leader_lease / LOOKS_PER_LEASE).await;
+        clock.sleep(peers.fleet.leader_lease / LOOKS_PER_LEASE).await;
     }
 }

@@ -160,7 +160,7 @@ impl Standing {
                 leaderless.send_modify(|why| why.is_blind = false);
                 steps = 0;
             }
-            self.clock.sleep_until(self.clock.now() + step).await;
+            self.clock.sleep(step).await;
         }
     }
 

@@ -1,6 +1,5 @@
 //! A check of the whole store while it is served, as `orlop check` does it with one that is not.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,10 +48,7 @@ impl Checks for ChecksService {
         })?;
         let (messages, told) = mpsc::channel(MESSAGES_MAX);
         let checking = Checking { backend: self.0.clone(), messages, _permit: permit };
-        self.0.supervisor.spawn("check", TaskKind::Request, async move {
-            checking.run().await;
-            Ok::<(), Infallible>(())
-        });
+        self.0.supervisor.spawn("check", TaskKind::Request, checking.run());
         let next = |mut told: mpsc::Receiver<Message>| async move { told.recv().await.map(|it| (it, told)) };
         Ok(Response::new(stream::unfold(told, next).boxed()))
     }

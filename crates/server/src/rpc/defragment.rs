@@ -1,6 +1,5 @@
 //! Giving space back, in a task of its own: etcdctl waits 5 s unless it is told otherwise, and the work goes on behind that, as in etcd.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use base::TaskKind;
@@ -52,7 +51,6 @@ pub(super) async fn run(backend: &Arc<Backend>) -> Result<(), Status> {
             // Its client may have gone.
             let _ = answer.send(given);
         }
-        Ok::<(), Infallible>(())
     });
     answered.await.map_err(|_| EtcdError::Stopped)?.map_err(failure::read)
 }

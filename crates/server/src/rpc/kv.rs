@@ -162,7 +162,7 @@ async fn read_once(
             tokio::select! {
                 biased;
                 taken = Box::pin(turns.answer(bytes)) => room = Some(taken),
-                () = backend.clock.sleep_until(backend.clock.now() + ROOM_TIME_MAX) => return Ok(None),
+                () = backend.clock.sleep(ROOM_TIME_MAX) => return Ok(None),
             }
         }
         Ok(Some(Read { newest: view.newest(), outcome: listed.load().await?, room }))

@@ -117,7 +117,7 @@ impl PartitionsService {
     /// Fails when this server stops: nothing moves any more then, and the call keeps the lead.
     async fn next_look(&self) -> Result<(), EtcdError> {
         let Backend { clock, stopping, .. } = self.0.as_ref();
-        stopping.or(clock.sleep_until(clock.now() + LOOK_EVERY)).await.map_err(|_| EtcdError::Stopped)
+        stopping.or(clock.sleep(LOOK_EVERY)).await.map_err(|_| EtcdError::Stopped)
     }
 
     /// The server of this name, if it can own partitions within [`JOIN_TIME_MAX`].

@@ -5,7 +5,6 @@
 //! being reclaimed meanwhile, so who takes nothing for a while is cut off.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,10 +62,7 @@ pub(crate) async fn pieces(backend: Arc<Backend>) -> Result<BoxStream<'static, P
     let file_len = writer.file_len();
     let file = Pieces::new(writer, OfView(view));
     let sending = Sending { backend: backend.clone(), file, file_len, sent: 0, pieces, _permit: permit };
-    backend.supervisor.spawn("snapshot", TaskKind::Request, async move {
-        sending.run().await;
-        Ok::<(), Infallible>(())
-    });
+    backend.supervisor.spawn("snapshot", TaskKind::Request, sending.run());
     let next = |mut told: Option<mpsc::Receiver<Told>>| async move {
         let piece = match told.as_mut()?.recv().await {
             Some(Told::Piece(piece)) => piece,
@@ -220,7 +216,7 @@ impl Sending {
             biased;
             sent = self.pieces.send(told) => sent.map_err(|_| Gone),
             () = self.backend.stopping.begun() => Err(Gone),
-            () = clock.sleep_until(clock.now() + SNAPSHOT_STALL_TIME_MAX) => Err(Gone),
+            () = clock.sleep(SNAPSHOT_STALL_TIME_MAX) => Err(Gone),
         }
     }
 }

@@ -125,7 +125,7 @@ impl TlsAcceptor {
             biased;
             done = handshake => done.map_err(HandshakeError::Failed)?,
             () = place.lost() => return Err(HandshakeError::Crowded),
-            () = self.clock.sleep_until(self.clock.now() + HANDSHAKE_TIME_MAX) => return Err(HandshakeError::Late),
+            () = self.clock.sleep(HANDSHAKE_TIME_MAX) => return Err(HandshakeError::Late),
         };
         let shown = stream.get_ref().1.peer_certificates();
         let client = shown.and_then(<[_]>::first).and_then(ClientName::of);

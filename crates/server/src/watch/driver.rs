@@ -279,7 +279,7 @@ async fn with_room<T>(next: impl Future<Output = T>, caller: Option<&Caller>, cl
         if let Some(done) = turn.await {
             return done;
         }
-        clock.sleep_until(clock.now() + ROOM_AGAIN_AFTER).await;
+        clock.sleep(ROOM_AGAIN_AFTER).await;
     }
 }
 
@@ -314,7 +314,7 @@ async fn confirm(backend: &Backend) -> Result<(), Status> {
             return Err(EtcdError::Timeout.into());
         }
         debug!(%error, "a watch from now on waits");
-        clock.sleep_until(clock.now() + CONFIRM_AGAIN_AFTER).await;
+        clock.sleep(CONFIRM_AGAIN_AFTER).await;
     }
     Ok(())
 }

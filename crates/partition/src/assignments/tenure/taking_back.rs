@@ -94,7 +94,7 @@ impl TakingBack<'_> {
                 (_, Err(failure)) => return Err(failed(failure.to_string())),
                 (Err(failure), Ok(_)) => return Err(failed(failure.to_string())),
             }
-            clock.sleep_until(clock.now() + AGAIN_AFTER).await;
+            clock.sleep(AGAIN_AFTER).await;
         };
         let events = if is_planted(PlantedBug::TakenBackUnread) { Vec::new() } else { events };
         info!(partition = self.partition.0, "the leader has a partition again");

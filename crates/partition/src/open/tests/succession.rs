@@ -13,7 +13,7 @@ async fn follower(engine: &Arc<Troubled>, seed: u64) -> (Store, Candidate, Arc<F
     let clock = engine.clock.clone();
     let delay: Delay = Arc::new(move |length| {
         let clock = clock.clone();
-        Box::pin(async move { clock.sleep_until(clock.now() + length).await })
+        Box::pin(async move { clock.sleep(length).await })
     });
     let way = Arc::new(FaultEngine::with_delay(engine.clone(), delay));
     let world = World { engine: way.clone(), ..engine.world(seed) };

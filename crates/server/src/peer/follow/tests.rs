@@ -192,12 +192,12 @@ impl Follows {
         let (link, driver) = fleet::link(settings.clone());
         let leader = Peer { name: leader.name, term: 1, url: leader.peer_urls[0].clone() };
         let (leader, known) = watch::channel(Some(leader));
-        supervisor.spawn("link", TaskKind::Request, crate::peer::forever(driver.run(known, drained.clone())));
+        supervisor.spawn("link", TaskKind::Request, driver.run(known, drained.clone()));
 
         let of_engine = clock.clone();
         let delay = move |length| -> Pin<Box<dyn Future<Output = ()> + Send>> {
             let clock = of_engine.clone();
-            Box::pin(async move { clock.sleep_until(clock.now() + length).await })
+            Box::pin(async move { clock.sleep(length).await })
         };
         let engine = Arc::new(FaultEngine::with_delay(memory, Arc::new(delay)));
         let world = World {

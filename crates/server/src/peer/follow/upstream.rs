@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use base::before;
 use fleet::Member;
 use proto::peer::{FollowRequest, FollowResponse};
 use tonic::{Status, Streaming};
@@ -65,11 +66,7 @@ impl Upstream {
                 return Err(Status::deadline_exceeded("what the leader has named comes too late"));
             }
             let since = clock.now();
-            let item = tokio::select! {
-                biased;
-                item = self.stream.message() => Some(item),
-                () = clock.sleep_until(since + LOOK_AFTER) => None,
-            };
+            let item = before(clock.as_ref(), since + LOOK_AFTER, self.stream.message()).await;
             // More is time in which this process slept.
             lag.wait(clock.now().saturating_sub(since).min(LOOK_AFTER));
             if let Some(item) = item {
@@ -112,7 +109,7 @@ impl Following {
             return std::future::pending().await;
         }
         loop {
-            self.clock.sleep_until(self.clock.now() + pause).await;
+            self.clock.sleep(pause).await;
             if let Ok(upstream) = self.begin(leader.clone(), &[]).await {
                 return upstream;
             }
@@ -148,12 +145,8 @@ impl Following {
     }
 
     async fn in_time<T>(&self, asked: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-        tokio::select! {
-            biased;
-            answer = asked => answer,
-            () = self.clock.sleep_until(self.clock.now() + BEGIN_TIME_MAX) => {
-                Err("the stream has not begun in time".to_owned())
-            }
-        }
+        before(self.clock.as_ref(), self.clock.now() + BEGIN_TIME_MAX, asked)
+            .await
+            .ok_or("the stream has not begun in time")?
     }
 }

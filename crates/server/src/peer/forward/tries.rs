@@ -36,7 +36,7 @@ impl<'a> Tries<'a> {
             () = self.standing.another_than(leader) => AGAIN_AFTER,
             () = self.owners.other_than(&self.known) => AGAIN_AFTER,
             () = self.standing.gives_up() => return Err(EtcdError::Unhealthy.into()),
-            () = clock.sleep_until(clock.now() + self.pause) => (self.pause * 2).min(AGAIN_AFTER_LONGEST),
+            () = clock.sleep(self.pause) => (self.pause * 2).min(AGAIN_AFTER_LONGEST),
         };
         self.known = self.owners.table();
         Ok(())

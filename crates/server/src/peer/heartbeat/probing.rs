@@ -129,6 +129,6 @@ impl Probing {
     }
 
     async fn pause(&self) {
-        self.clock.sleep_until(self.clock.now() + PROBE_TIME_MAX).await;
+        self.clock.sleep(PROBE_TIME_MAX).await;
     }
 }

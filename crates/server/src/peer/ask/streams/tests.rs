@@ -17,7 +17,6 @@ use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService};
 
 use super::*;
-use crate::peer::forever;
 
 /// The question that is refused.
 const REFUSED: u64 = 100;
@@ -86,7 +85,7 @@ impl Leader {
             secure: None,
         });
         let (_peer, known) = tokio::sync::watch::channel(Some(Peer { name: "a".to_owned(), term: 1, url }));
-        supervisor.spawn("link", TaskKind::Request, forever(driver.run(known, Shutdown::new())));
+        supervisor.spawn("link", TaskKind::Request, driver.run(known, Shutdown::new()));
         link.changed().await;
         link.connection().unwrap()
     }
