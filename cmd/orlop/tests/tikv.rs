@@ -89,8 +89,7 @@ async fn a_key_prefix_that_a_newer_format_uses_is_refused_and_left_as_it_is() {
     let (code, log) = Program::start(&arguments).wait();
     assert!(code == Some(1) && log.contains("format 4000000") && log.contains("use a newer orlop"), "{log}");
     let all = space.all_records();
-    let (span, snapshot) =
-        (KeySpan { start: all.start, end: Some(all.end) }, engine.snapshot().await.unwrap());
+    let (span, snapshot) = (KeySpan::from(all), engine.snapshot().await.unwrap());
     for direction in [Direction::Forward, Direction::Backward] {
         let (key, _) = snapshot.first(span.clone(), direction, false).await.unwrap().unwrap();
         assert_eq!(key, space.identity_key(), "nothing was written");

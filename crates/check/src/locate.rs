@@ -150,7 +150,7 @@ impl Checking<'_> {
     async fn find(&self, version: &Version, log: &UserLogs) -> Result<Found, ReadError> {
         let (partition, slot) = log.slot_before(&version.key, version.revision);
         let span = self.space.log_span(partition, slot);
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
+        let mut rest = Some(KeySpan::from(span));
         while let Some(span) = rest {
             let scan = Scan {
                 span,

@@ -172,14 +172,12 @@ impl Checking<'_> {
     }
 
     async fn last_record(&self, range: &KeyRange) -> Result<Option<Bytes>, ReadError> {
-        let span = self.space.object_span(range);
-        let span = KeySpan { start: span.start, end: Some(span.end) };
+        let span = KeySpan::from(self.space.object_span(range));
         Ok(self.snapshot.first(span, Direction::Backward, false).await?.map(|(record, _)| record))
     }
 
     async fn newest_slot(&self, partition: PartitionId) -> Result<Option<Slot>, ReadError> {
-        let span = self.space.log_span(partition, Slot(0));
-        let span = KeySpan { start: span.start, end: Some(span.end) };
+        let span = KeySpan::from(self.space.log_span(partition, Slot(0)));
         let newest = self.snapshot.first(span, Direction::Backward, false).await?;
         let slot_of = |key: &Bytes| self.space.decode_log_key(key).ok().map(|(_, slot)| slot);
         Ok(newest.map(|(key, _)| slot_of(&key).unwrap_or(Slot(u64::MAX))))

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::config::{Config, ConfigError};
 use crate::gc::{Collected, interval};
-use crate::limits::{READ_TIME_MAX, TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX};
+use crate::limits::{TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX};
 use crate::pd::Pd;
 use crate::shared::{Shared, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
@@ -140,17 +140,7 @@ impl Engine for TikvEngine {
         if pieces <= 1 || crate::cursor::is_empty(&range) {
             return Ok(Vec::new());
         }
-        let mut tries = self.shared.tries(READ_TIME_MAX);
-        loop {
-            let reason = match tries.run(self.shared.regions.cut(&self.shared.pd, &range, pieces)).await {
-                Ok(Ok(points)) => return Ok(points),
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "PD did not say in time where regions end".to_owned(),
-            };
-            if !tries.again().await {
-                return Err(ReadError::Unavailable(reason));
-            }
-        }
+        self.shared.ask_for_regions(|| self.shared.regions.cut(&self.shared.pd, &range, pieces)).await
     }
 
     /// PD's, to the millisecond.

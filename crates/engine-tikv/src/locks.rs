@@ -145,15 +145,15 @@ impl Shared {
             Ok(found) => found.map_err(|error| text(&error))?,
             Err(_) => return Err("looking for locks took too long".to_owned()),
         };
-        let mut cleared: Vec<u64> = Vec::new();
+        let mut cleared = None;
         for lock in locks.iter().filter(|lock| is_over(lock, &now)) {
             // Clearing one lock clears those of its transaction in the same region, and often there is one only.
-            if cleared.last() == Some(&lock.lock_version) {
+            if cleared == Some(lock.lock_version) {
                 continue;
             }
             debug!(transaction = lock.lock_version, "clearing a lock that its owner has left behind");
             self.clear_piece(&alone(&lock.key), &numbered(lock.lock_version)).await?;
-            cleared.push(lock.lock_version);
+            cleared = Some(lock.lock_version);
         }
         Ok(())
     }

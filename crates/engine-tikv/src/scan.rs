@@ -115,11 +115,19 @@ impl Shared {
         span: &KeySpan,
         direction: Direction,
     ) -> Result<KeySpan, ReadError> {
+        self.ask_for_regions(|| self.regions.first_piece(&self.pd, &*self.config.clock, span, direction))
+            .await
+    }
+
+    /// Asks PD where regions end, for as long as a read tries.
+    pub(crate) async fn ask_for_regions<T, E: ToString, F: Future<Output = Result<T, E>>>(
+        &self,
+        ask: impl Fn() -> F,
+    ) -> Result<T, ReadError> {
         let mut tries = self.tries(READ_TIME_MAX);
         loop {
-            let asking = self.regions.first_piece(&self.pd, &*self.config.clock, span, direction);
-            let reason = match tries.run(asking).await {
-                Ok(Ok(piece)) => return Ok(piece),
+            let reason = match tries.run(ask()).await {
+                Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "PD did not say in time where regions end".to_owned(),
             };

@@ -17,6 +17,7 @@ pub mod conformance;
 mod error;
 pub mod fault;
 mod memory;
+mod scan;
 mod seed;
 
 use std::time::Duration;
@@ -27,6 +28,7 @@ use bytes::Bytes;
 pub use batch::{Batch, BatchClass, Write};
 pub use error::{CommitError, ReadError};
 pub use memory::MemoryEngine;
+pub use scan::{Direction, KeySpan, Pages, Scan, ScanPage};
 
 /// An ordered, transactional byte store. Shared by everything that reads or writes.
 #[async_trait]
@@ -127,48 +129,6 @@ pub trait Snapshot: Send + Sync {
         let scan = Scan { span, direction, records_max: 1, bytes_max: usize::MAX, values };
         Ok(self.scan(&scan).await?.records.pop())
     }
-}
-
-/// The keys from `start` on and before `end`; no `end` means to the last key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeySpan {
-    /// The first key of the span.
-    pub start: Bytes,
-    /// The first key behind the span.
-    pub end: Option<Bytes>,
-}
-
-/// One step of a scan: what to read, which way, and when to stop.
-#[derive(Clone, Debug)]
-pub struct Scan {
-    /// The keys to read.
-    pub span: KeySpan,
-    /// The order to read them in.
-    pub direction: Direction,
-    /// Stop after this many records (at least 1).
-    pub records_max: usize,
-    /// Stop when keys and values together reach this many bytes; a page holds at least one record all the same.
-    pub bytes_max: usize,
-    /// Whether values are wanted; without them a page's values are empty and the engine may spare the reads.
-    pub values: bool,
-}
-
-/// The order of a scan.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    /// Lowest key first.
-    Forward,
-    /// Highest key first.
-    Backward,
-}
-
-/// The records that one step of a scan found, and how to go on.
-#[derive(Clone, Debug, Default)]
-pub struct ScanPage {
-    /// Keys and values in the order of the scan.
-    pub records: Vec<(Bytes, Bytes)>,
-    /// The span that is left to read; `None` when the scan is complete.
-    pub next: Option<KeySpan>,
 }
 
 /// A place in an engine's files, which the engine has given; the default is their beginning.

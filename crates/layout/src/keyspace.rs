@@ -17,13 +17,7 @@ pub struct BadPrefix(pub String);
 const PREFIX_LEN_MAX: usize = 64;
 
 /// The records from `start` on and before `end`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Span {
-    /// The first key.
-    pub start: Bytes,
-    /// The first key behind the span.
-    pub end: Bytes,
-}
+pub type Span = std::ops::Range<Bytes>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]

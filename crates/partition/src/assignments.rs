@@ -8,23 +8,18 @@ mod tenure;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use base::{Shutdown, TaskKind};
+use base::TaskKind;
 use layout::log::{Epoch, Incarnation};
-use model::{LeaseId, Revision};
+use model::LeaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
 use crate::assignment::{FromOwner, Tenure, ToOwner};
 use crate::by_place::ByPlace;
-use crate::evaluate::Leases;
-use crate::leadership::Leadership;
-use crate::numbering::Numbering;
-use crate::open::Opening;
-use crate::sequencer::{Detached, SendAgain};
-use crate::shared_log::SharedLog;
+use crate::office::Office;
+use crate::sequencer::Detached;
 use crate::state::Shared;
 use failures::Failures;
 use tenure::Assigned;
@@ -47,24 +42,6 @@ struct Inner {
     members: Mutex<BTreeMap<u128, Member>>,
     /// Who was given partitions in vain.
     failures: Mutex<Failures>,
-}
-
-/// What a leader has.
-pub(crate) struct Office {
-    pub(crate) opening: Arc<Opening>,
-    pub(crate) term: Epoch,
-    /// Given when the lead is given up, or lost.
-    pub(crate) term_ended: Shutdown,
-    pub(crate) numbering: Arc<Numbering>,
-    pub(crate) leadership: Leadership,
-    pub(crate) leases: Arc<dyn Leases>,
-    /// For what came to a partition that was split meanwhile.
-    pub(crate) again: SendAgain,
-    pub(crate) logs: Arc<ByPlace<SharedLog>>,
-    /// What the system partition's owner compacts at.
-    pub(crate) compactions: watch::Receiver<Option<Revision>>,
-    /// Held while a partition is split.
-    pub(crate) splitting: tokio::sync::Mutex<()>,
 }
 
 /// What is known of a partition.
@@ -308,12 +285,6 @@ impl Assignments {
     }
 }
 
-impl Office {
-    fn now(&self) -> Duration {
-        self.opening.world.clock.now()
-    }
-}
-
 impl Place {
     fn next_epoch(&mut self, term: Epoch) -> Option<Epoch> {
         self.hands += 1;
@@ -337,6 +308,8 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use engine::MemoryEngine;
     use tokio::task::yield_now;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::{Batch, BatchClass, CommitError, Direction, Engine, KeySpan, Scan};
+use engine::{Batch, BatchClass, CommitError, Engine, Scan};
+use layout::KeySpace;
 use layout::log::Epoch;
-use layout::{KeySpace, Span};
 use tracing::debug;
 
 use crate::error::ReadFailure;
@@ -46,14 +46,7 @@ impl Complaints {
     /// Takes all complaints out, and answers who has complained about the leader of `term`, and whether that member has reached
     /// any leader since it was started. So nothing stays of members that have gone, whatever they were called.
     pub async fn take(&self, term: Epoch) -> Result<BTreeMap<String, bool>, ReadFailure> {
-        let Span { start, end } = self.space.complaint_span();
-        let scan = Scan {
-            span: KeySpan { start, end: Some(end) },
-            direction: Direction::Forward,
-            records_max: COMPLAINTS_MAX,
-            bytes_max: usize::MAX,
-            values: true,
-        };
+        let scan = Scan::forward(self.space.complaint_span(), COMPLAINTS_MAX, usize::MAX);
         let complaints = self.engine.snapshot().await?.scan(&scan).await?.records;
         if complaints.is_empty() {
             return Ok(BTreeMap::new());

@@ -352,7 +352,7 @@ impl Run<'_> {
         let listing = match op.revision {
             ReadRevision::Latest => self.list(op, budget),
             ReadRevision::At(revision) if revision == self.revision_so_far() => self.list(op, budget),
-            ReadRevision::At(_) => Listing::Older,
+            ReadRevision::At(revision) => Listing::Older(revision),
         };
         Ok(OpOutcome::Range { revision: self.revision_so_far(), outcome: Unread { op: op.clone(), listing } })
     }

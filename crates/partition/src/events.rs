@@ -9,17 +9,16 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{Direction, KeySpan, Scan, Snapshot};
+use engine::{Direction, Scan, Snapshot};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, LogRecord, PartitionId, Slot};
-use layout::map::PartitionMap;
 use layout::meta::Reclaimed;
 use layout::object::encode_deleted;
-use layout::{KeySpace, Span};
 use model::{Change, ChangeKind, Event, KeyRange, Revision};
 
 use crate::error::ReadFailure;
 use crate::history::event_to_keep;
+use crate::records::{missing_slot, one_slot, partition_map, reclaimed_of};
 use crate::state::Shared;
 use crate::values::Found;
 pub(crate) use log_ends::LogEnds;
@@ -48,14 +47,6 @@ pub struct EventsPage {
     pub events: Vec<Arc<Event>>,
     /// Every event of the range from the revision asked for through this one is in `events`.
     pub through: Revision,
-}
-
-fn missing_slot(partition: PartitionId, slot: Slot) -> ReadFailure {
-    ReadFailure::Corrupt(format!("slot {} of partition {} is missing", slot.0, partition.0))
-}
-
-pub(crate) fn empty_log(partition: PartitionId) -> ReadFailure {
-    ReadFailure::Corrupt(format!("the log of partition {} is empty", partition.0))
 }
 
 impl Shared {
@@ -233,13 +224,7 @@ impl Shared {
     ) -> Result<(ChangesPage, Slot), ReadFailure> {
         let (&from, &published) = (revisions.start(), revisions.end());
         let span = self.space.log_span(partition, next);
-        let scan = Scan {
-            span: KeySpan { start: span.start, end: Some(span.end) },
-            direction: Direction::Forward,
-            records_max: SLOTS_PER_STEP_MAX,
-            bytes_max: LOG_BYTES_PER_STEP_MAX,
-            values: true,
-        };
+        let scan = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX);
         let found = snapshot.scan(&scan).await?;
         let (through, complete) = (from.previous(), found.next.is_none());
         let mut page =
@@ -353,61 +338,6 @@ const TOMBSTONE: model::KeyMeta = model::KeyMeta {
     lease: model::LeaseId::NONE,
     value_len: 0,
 };
-
-/// The partitions of the user keys; there is no record of them where the keys are not split.
-pub(crate) async fn partition_map(
-    snapshot: &dyn Snapshot,
-    space: &KeySpace,
-) -> Result<PartitionMap, ReadFailure> {
-    match snapshot.get(&space.partitions_key()).await? {
-        Some(record) => Ok(space.decode_partitions(&record)?),
-        None => Ok(PartitionMap::default()),
-    }
-}
-
-/// How far a partition's log is reclaimed.
-pub(crate) async fn reclaimed_of(
-    snapshot: &dyn Snapshot,
-    space: &KeySpace,
-    partition: PartitionId,
-) -> Result<Reclaimed, ReadFailure> {
-    match snapshot.get(&space.reclaimed_key(partition)).await? {
-        Some(record) => Ok(space.decode_reclaimed(partition, &record)?),
-        None => Ok(Reclaimed::default()),
-    }
-}
-
-/// The newest slot of a partition's log, and what it holds.
-pub(crate) async fn newest_slot(
-    snapshot: &dyn Snapshot,
-    space: &KeySpace,
-    partition: PartitionId,
-) -> Result<Option<(Slot, LogRecord)>, ReadFailure> {
-    newest_slot_from(snapshot, space, (partition, Slot(0))).await
-}
-
-/// As [`newest_slot`], for who knows that the log has reached `known`. Each slot leaves a deleted lock in TiKV, and until these are
-/// compacted away a backward scan passes over all of them in its range, whatever its limit (tikv/tikv#11485).
-pub(crate) async fn newest_slot_from(
-    snapshot: &dyn Snapshot,
-    space: &KeySpace,
-    (partition, known): (PartitionId, Slot),
-) -> Result<Option<(Slot, LogRecord)>, ReadFailure> {
-    one_slot(snapshot, space, space.log_span(partition, known), Direction::Backward).await
-}
-
-/// The first slot of `span` in this direction, and what it holds.
-async fn one_slot(
-    snapshot: &dyn Snapshot,
-    space: &KeySpace,
-    span: Span,
-    direction: Direction,
-) -> Result<Option<(Slot, LogRecord)>, ReadFailure> {
-    let span = KeySpan { start: span.start, end: Some(span.end) };
-    let Some((key, value)) = snapshot.first(span, direction, true).await? else { return Ok(None) };
-    let (_, slot) = space.decode_log_key(&key)?;
-    Ok(Some((slot, space.decode_log(&key, &value)?)))
-}
 
 /// Where to cut `changes`, between two revisions, so that the values before hold about `bytes_max`; `None` when
 /// they hold less.

@@ -22,6 +22,7 @@ use tracing::warn;
 
 use crate::error::ReadFailure;
 use crate::migration::Steps;
+use crate::records::identity_of;
 
 /// One batch of an import has at most so many records: what it takes in memory, and of an engine's patience.
 pub(crate) const IMPORT_RECORDS_MAX: usize = 2048;
@@ -358,12 +359,11 @@ pub(crate) async fn occupied(
     snapshot: &dyn Snapshot,
     space: &KeySpace,
 ) -> Result<Option<ImportFailure>, ReadFailure> {
-    if let Some(identity) = snapshot.get(&space.identity_key()).await? {
-        let is_unfinished = space.decode_identity(&identity)?.format == UNFINISHED;
+    if let Some(identity) = identity_of(snapshot, space).await? {
+        let is_unfinished = identity.format == UNFINISHED;
         return Ok(Some(if is_unfinished { ImportFailure::Unfinished } else { ImportFailure::NotEmpty }));
     }
-    let all = space.all_records();
-    let span = KeySpan { start: all.start, end: Some(all.end) };
+    let span = KeySpan::from(space.all_records());
     let first = snapshot.first(span, Direction::Forward, false).await?;
     Ok(first.map(|_| ImportFailure::NotEmpty))
 }

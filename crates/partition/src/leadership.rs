@@ -15,7 +15,8 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::events::newest_slot_from;
+use crate::records::newest_slot_from;
+
 pub use outages::Outages;
 
 /// How many heartbeats a lease has room for: one may be late or lost.

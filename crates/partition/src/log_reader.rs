@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use engine::{Direction, KeySpan, Scan, Snapshot};
+use engine::{Scan, Snapshot};
 use layout::KeySpace;
 use layout::log::{Body, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
@@ -13,7 +13,7 @@ use model::{Change, ChangeKind, Revision};
 use thiserror::Error;
 
 use crate::error::ReadFailure;
-use crate::events::{newest_slot, partition_map, reclaimed_of};
+use crate::records::{compacted_of, identity_of, missing_slot, newest_slot, partition_map, reclaimed_of};
 
 /// One page holds at most this many slots.
 const SLOTS_PER_PAGE_MAX: usize = 256;
@@ -98,26 +98,21 @@ pub struct LogReader {
 impl LogReader {
     /// Looks at the store that `snapshot` shows under the prefix of `space`.
     pub async fn open(snapshot: Box<dyn Snapshot>, space: KeySpace) -> Result<LogReader, LogFailure> {
-        let read = snapshot.get(&space.identity_key()).await.map_err(ReadFailure::from)?;
-        let Some(identity) = read else {
+        let Some(identity) = identity_of(snapshot.as_ref(), &space).await? else {
             return Err(LogFailure::Absent { prefix: space.prefix().to_owned() });
         };
-        let identity = space.decode_identity(&identity).map_err(ReadFailure::from)?;
         if identity.format == UNFINISHED {
             return Err(LogFailure::Unfinished);
         }
         if identity.format > FORMAT {
             return Err(LogFailure::NewerFormat { found: identity.format });
         }
-        let compacted = match snapshot.get(&space.compacted_key()).await.map_err(ReadFailure::from)? {
-            Some(record) => Some(space.decode_compacted(&record).map_err(ReadFailure::from)?),
-            None => None,
-        };
+        let compacted = compacted_of(snapshot.as_ref(), &space).await?;
         let map = partition_map(snapshot.as_ref(), &space).await?;
         let mut revision = Revision::FIRST;
         for partition in map.ids() {
             let newest = newest_slot(snapshot.as_ref(), &space, partition).await?;
-            let (_, newest) = newest.ok_or_else(|| missing(Slot(1), partition))?;
+            let (_, newest) = newest.ok_or_else(|| missing_slot(partition, Slot(1)))?;
             revision = revision.max(newest.revision);
         }
         let head = LogHead { cluster_id: identity.cluster_id, revision, compacted };
@@ -137,13 +132,7 @@ impl LogReader {
     /// The slots of a partition from `first` on: the next page's worth.
     pub async fn page(&self, partition: PartitionId, first: Slot) -> Result<LogPage, ReadFailure> {
         let span = self.space.log_span(partition, first);
-        let scan = Scan {
-            span: KeySpan { start: span.start, end: Some(span.end) },
-            direction: Direction::Forward,
-            records_max: SLOTS_PER_PAGE_MAX,
-            bytes_max: BYTES_PER_PAGE,
-            values: true,
-        };
+        let scan = Scan::forward(span, SLOTS_PER_PAGE_MAX, BYTES_PER_PAGE);
         let page = self.snapshot.scan(&scan).await?;
         let mut items = Vec::with_capacity(page.records.len());
         let mut expected = first;
@@ -174,7 +163,7 @@ impl LogReader {
         if *gone.end() <= trimmed.trimmed_through.0 || (partition != PartitionId::SYSTEM && below) {
             return Ok(());
         }
-        Err(missing(Slot(*gone.start()), partition))
+        Err(missing_slot(partition, Slot(*gone.start())))
     }
 
     /// What each change of one slot left behind, in their order.
@@ -216,8 +205,4 @@ fn before(record: &LogRecord) -> Revision {
         Body::Changes(changes) => changes.first().map_or(record.revision, |first| first.revision.previous()),
         Body::Takeover | Body::Released | Body::Filler | Body::System(_) => record.revision,
     }
-}
-
-fn missing(slot: Slot, partition: PartitionId) -> ReadFailure {
-    ReadFailure::Corrupt(format!("slot {} of partition {} is missing", slot.0, partition.0))
 }

@@ -11,6 +11,8 @@ use layout::{Damaged, KeySpace};
 use model::Revision;
 use tracing::warn;
 
+use crate::records::reclaimed_in;
+
 /// A batch that the engine certainly did not take is offered again this often before its clients hear of it:
 /// kube-apiserver does not retry a transaction, so a hiccup would reach a user.
 const OFFERS_MAX: u32 = 6;
@@ -240,12 +242,8 @@ impl LogWriter {
         let snapshot = self.engine.snapshot().await?;
         let key = self.space.log_key(self.partition, self.next);
         let Some(value) = snapshot.get(&key).await? else {
-            let trimmed = match snapshot.get(&self.space.reclaimed_key(self.partition)).await? {
-                Some(record) => {
-                    self.space.decode_reclaimed(self.partition, &record).map_err(corrupt)?.trimmed_through
-                }
-                None => Slot(0),
-            };
+            let record = snapshot.get(&self.space.reclaimed_key(self.partition)).await?;
+            let trimmed = reclaimed_in(record, &self.space, self.partition).map_err(corrupt)?.trimmed_through;
             return Ok(if self.next <= trimmed { Occupant::Trimmed } else { Occupant::Nobody });
         };
         let record = self.space.decode_log(&key, &value).map_err(corrupt)?;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use base::Random;
 use bytes::Bytes;
-use engine::{Batch, CommitError, Direction, Engine, KeySpan, Scan, Snapshot};
+use engine::{Batch, CommitError, Engine, KeySpan, Scan, Snapshot};
 use layout::KeySpace;
 use layout::meta::{Identity, Moving, UNFINISHED};
 use model::{Key, KeyMeta, KeyRange, Revision};
@@ -424,8 +424,7 @@ impl Migration {
             (Some(start), None) => KeyRange::from(&start),
             (Some(start), Some(end)) => KeyRange::between(&start, end.bytes().clone()),
         };
-        let span = self.space.index_span_of(&range);
-        KeySpan { start: span.start, end: Some(span.end) }
+        KeySpan::from(self.space.index_span_of(&range))
     }
 
     /// The first keys that are there, and where more may be.
@@ -491,22 +490,18 @@ async fn left(snapshot: &dyn Snapshot, space: &KeySpace) -> Result<Option<(u64, 
 }
 
 async fn steps_in(snapshot: &dyn Snapshot, space: &KeySpace) -> Result<Option<Steps>, MigrationFailure> {
-    let span = space.meta_span();
-    let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
+    let mut pages = page_of(space.meta_span(), true).pages();
     let mut steps: HashMap<u64, Moving> = HashMap::new();
-    while let Some(span) = rest {
-        let page = snapshot.scan(&page_of(span, true)).await?;
-        for (key, value) in &page.records {
+    while let Some(page) = pages.next(snapshot).await? {
+        for (key, value) in &page {
             if let Some(number) = space.decode_moving_key(key) {
                 steps.insert(number, space.decode_moving(key, value)?);
             }
         }
-        rest = page.next;
     }
     Ok(Steps::left(steps))
 }
 
-fn page_of(span: KeySpan, values: bool) -> Scan {
-    let (records_max, bytes_max) = (MIGRATION_RECORDS_PER_PAGE_MAX, BYTES_PER_PAGE);
-    Scan { span, direction: Direction::Forward, records_max, bytes_max, values }
+fn page_of(span: impl Into<KeySpan>, values: bool) -> Scan {
+    Scan { values, ..Scan::forward(span, MIGRATION_RECORDS_PER_PAGE_MAX, BYTES_PER_PAGE) }
 }

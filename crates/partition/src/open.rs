@@ -4,6 +4,7 @@ mod candidate;
 mod loading;
 mod settling;
 mod takeover;
+mod vacancy;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use crate::assignments::Assignments;
 use crate::error::ReadFailure;
 use crate::leadership::{LeaderLease, Leadership, NotConfirmed};
 use crate::ownership::Ownership;
+use crate::records::identity_of;
 use crate::replica::Replica;
 use crate::role::{Authority, Confirmed, Role};
 use crate::system::System;
@@ -147,6 +149,13 @@ pub enum OpenFailure {
     /// The engine did not take the records that opening writes.
     #[error("the store cannot be written: {0}")]
     Write(String),
+}
+
+impl OpenFailure {
+    /// Whether the engine has refused or not answered, so that another try may succeed.
+    pub(crate) fn may_pass(&self) -> bool {
+        matches!(self, OpenFailure::Write(_) | OpenFailure::Read(ReadFailure::Unavailable(_)))
+    }
 }
 
 impl From<ReadFailure> for OpenFailure {
@@ -438,11 +447,7 @@ impl Opening {
     }
 
     async fn read_identity(&self) -> Result<Option<Identity>, ReadFailure> {
-        let space = &self.settings.space;
-        match self.snapshot().await?.get(&space.identity_key()).await? {
-            Some(record) => Ok(Some(space.decode_identity(&record)?)),
-            None => Ok(None),
-        }
+        identity_of(self.snapshot().await?.as_ref(), &self.settings.space).await
     }
 }
 

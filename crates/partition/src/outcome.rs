@@ -104,5 +104,5 @@ pub(crate) enum Listing {
     /// As found in the newest state.
     Found { found: Vec<Found>, count: usize },
     /// To be read at the older revision that the range names, whose state is pinned.
-    Older,
+    Older(Revision),
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Failure, PlantedBug, is_planted};
-use engine::{Batch, BatchClass, CommitError, Direction, KeySpan, Scan, Write};
+use engine::{Batch, BatchClass, CommitError, Scan, Write};
 use layout::log::{Body, LogRecord, PartitionId, Slot};
 use layout::meta::Reclaimed;
 use model::Revision;
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::error::ReadFailure;
-use crate::events::reclaimed_of;
+use crate::records::reclaimed_of;
 use crate::state::Shared;
 use plan::{Interrupted, Part, Plan};
 
@@ -238,17 +238,9 @@ impl Reclaimer {
         let snapshot = self.shared.engine.snapshot().await?;
         let Reclaimed { changes_through, .. } = reclaimed_of(snapshot.as_ref(), space, partition).await?;
         let span = space.log_span(partition, changes_through.next());
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
-        while let Some(span) = rest {
-            let scan = Scan {
-                span,
-                direction: Direction::Forward,
-                records_max: SLOTS_PER_LOOK_MAX,
-                bytes_max: LOG_BYTES_PER_STEP_MAX,
-                values: true,
-            };
-            let page = snapshot.scan(&scan).await?;
-            for (key, value) in page.records {
+        let mut pages = Scan::forward(span, SLOTS_PER_LOOK_MAX, LOG_BYTES_PER_STEP_MAX).pages();
+        while let Some(page) = pages.next(snapshot.as_ref()).await? {
+            for (key, value) in page {
                 let record = space.decode_log(&key, &value)?;
                 if record.revision > through {
                     return Ok(true);
@@ -257,7 +249,6 @@ impl Reclaimer {
                     return Ok(false);
                 }
             }
-            rest = page.next;
         }
         Ok(true)
     }
@@ -266,22 +257,14 @@ impl Reclaimer {
     async fn slots(&self) -> Result<(Vec<(Slot, LogRecord)>, bool), ReadFailure> {
         let space = &self.shared.space;
         let span = space.log_span(self.partition, self.reclaimed.changes_through.next());
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
+        let mut pages = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX).pages();
         let snapshot = self.shared.engine.snapshot().await?;
         let mut slots = Vec::new();
         // A slot can be dealt with only together with the one behind it.
         while slots.len() < 2
-            && let Some(span) = rest
+            && let Some(page) = pages.next(snapshot.as_ref()).await?
         {
-            let scan = Scan {
-                span,
-                direction: Direction::Forward,
-                records_max: SLOTS_PER_STEP_MAX,
-                bytes_max: LOG_BYTES_PER_STEP_MAX,
-                values: true,
-            };
-            let page = snapshot.scan(&scan).await?;
-            for (key, value) in page.records {
+            for (key, value) in page {
                 let (_, slot) = space.decode_log_key(&key)?;
                 match space.decode_log(&key, &value) {
                     Ok(record) => slots.push((slot, record)),
@@ -290,8 +273,7 @@ impl Reclaimer {
                     Err(damage) => return Err(damage.into()),
                 }
             }
-            rest = page.next;
         }
-        Ok((slots, rest.is_some()))
+        Ok((slots, pages.has_more()))
     }
 }

@@ -2,13 +2,13 @@
 //! it goes when somebody asks for all the space that there is. Else a store that is full could stay so: to compact further takes
 //! a newer revision, and that takes a write.
 
-use engine::{Batch, BatchClass, CommitError, Direction, KeySpan, Scan, Write};
+use engine::{Batch, BatchClass, CommitError, KeySpan, Scan, Write};
 use layout::log::{Body, PartitionId};
 use model::Revision;
 
 use crate::error::ReadFailure;
-use crate::events::reclaimed_of;
 use crate::reclaim::{DELETES_PER_BATCH_MAX, LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
+use crate::records::reclaimed_of;
 use crate::state::Shared;
 
 impl Shared {
@@ -25,15 +25,9 @@ impl Shared {
         let snapshot = self.engine.snapshot().await?;
         let reclaimed = reclaimed_of(snapshot.as_ref(), &self.space, partition).await?;
         let span = self.space.log_span(partition, reclaimed.changes_through.next());
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
+        let mut rest = Some(KeySpan::from(span));
         while let Some(span) = rest {
-            let scan = Scan {
-                span,
-                direction: Direction::Forward,
-                records_max: SLOTS_PER_STEP_MAX,
-                bytes_max: LOG_BYTES_PER_STEP_MAX,
-                values: true,
-            };
+            let scan = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX);
             let page = snapshot.scan(&scan).await?;
             rest = page.next;
             // Of the whole page together: on TiKV a commit for each slot would take minutes.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
-use engine::{Direction, KeySpan, Scan};
+use engine::Scan;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Epoch, PartitionId, Slot};
 use layout::object::meta_of;
@@ -12,9 +12,10 @@ use model::{ChangeKind, Event, EventBatch, Key, KeyRange, Revision};
 use parking_lot::Mutex;
 
 use crate::error::ReadFailure;
-use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead, reclaimed_of};
+use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead};
 use crate::history::event_to_keep;
 use crate::reclaim::{LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
+use crate::records::reclaimed_of;
 use crate::state::Shared;
 
 /// What became of a batch that a replica was given.
@@ -212,22 +213,20 @@ impl Replica {
     async fn check_no_stray(&self, (partition, slot): (PartitionId, Slot)) -> Result<(), ReadFailure> {
         let (space, snapshot) = (&self.shared.space, self.shared.engine.snapshot().await?);
         let trimmed = reclaimed_of(snapshot.as_ref(), space, partition).await?.trimmed_through;
-        let (start, end) =
-            (space.log_key(partition, slot.next()), space.log_key(partition, trimmed.next().next()));
-        let mut rest = (trimmed > slot).then_some(KeySpan { start, end: Some(end) });
+        if trimmed <= slot {
+            return Ok(());
+        }
+        let span = space.log_key(partition, slot.next())..space.log_key(partition, trimmed.next().next());
+        let mut pages = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX).pages();
         let mut highest = Epoch(0);
-        while let Some(span) = rest {
-            let (records_max, bytes_max) = (SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX);
-            let scan = Scan { span, direction: Direction::Forward, records_max, bytes_max, values: true };
-            let page = snapshot.scan(&scan).await?;
-            for (key, value) in page.records {
+        while let Some(page) = pages.next(snapshot.as_ref()).await? {
+            for (key, value) in page {
                 let epoch = space.decode_log(&key, &value)?.epoch;
                 if epoch < std::mem::replace(&mut highest, epoch) {
                     let compacted = self.shared.values.compacted_in(snapshot.as_ref()).await?;
                     return Err(ReadFailure::Compacted(compacted.unwrap_or(Revision::NONE)));
                 }
             }
-            rest = page.next;
         }
         Ok(())
     }

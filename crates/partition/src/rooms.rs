@@ -12,8 +12,8 @@ use crate::by_place::ByPlace;
 use crate::commands::Commands;
 use crate::desk::{self, Shifts};
 use crate::error::ReadFailure;
-use crate::events::partition_map;
 use crate::reclaim::Done;
+use crate::records::partition_map;
 use crate::sequencer::{Command, QUEUE_TXNS_MAX};
 use crate::state::Shared;
 

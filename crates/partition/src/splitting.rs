@@ -17,8 +17,9 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 use tracing::info;
 
-use crate::assignments::{Assignments, Office};
+use crate::assignments::Assignments;
 use crate::log_writer::{AppendError, LogWriter, append_to_all};
+use crate::office::Office;
 use crate::open::Taken;
 use crate::rooms::Rooms;
 use crate::sequencer::{Reach, Sequencer};

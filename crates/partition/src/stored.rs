@@ -1,16 +1,16 @@
 //! The newest state as it lies in an engine, for who takes it elsewhere while nobody serves it.
 
 use bytes::Bytes;
-use engine::{Direction, KeySpan, Scan, Snapshot};
+use engine::{Direction, Scan, Snapshot};
 use layout::KeySpace;
 use layout::log::{Body, Epoch, Incarnation, PartitionId, Slot};
 use layout::system::{LeaseRecord, SystemRecord};
 use model::{ChangeKind, Key, KeyRange, LeaseId, Revision};
 
 use crate::error::ReadFailure;
-use crate::events::{empty_log, newest_slot};
 use crate::log_reader::{LogFailure, LogHead, LogReader};
 use crate::reader::{Facts, put_in};
+use crate::records::{empty_log, newest_slot};
 
 /// One page holds at most this many records.
 const STORED_RECORDS_PER_PAGE_MAX: usize = 2048;
@@ -61,15 +61,13 @@ impl StoredState {
     pub async fn leases(&self) -> Result<Vec<(LeaseId, LeaseRecord)>, ReadFailure> {
         let span = self.log.space.system_span();
         let mut leases = Vec::new();
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
-        while let Some(span) = rest {
-            let page = self.log.snapshot.scan(&page_of(span, Direction::Forward)).await?;
-            for (key, value) in &page.records {
+        let mut pages = page_of(span, Direction::Forward).pages();
+        while let Some(page) = pages.next(self.log.snapshot.as_ref()).await? {
+            for (key, value) in &page {
                 if let SystemRecord::Lease(lease, record) = self.log.space.decode_system(key, value)? {
                     leases.push((lease, record));
                 }
             }
-            rest = page.next;
         }
         leases.sort_unstable_by_key(|(lease, _)| *lease);
         Ok(leases)
@@ -78,7 +76,6 @@ impl StoredState {
     /// The first keys of `range` with all that is known of them but their values, and what is left of the range.
     pub async fn facts(&self, range: &KeyRange) -> Result<Facts, ReadFailure> {
         let span = self.log.space.index_span_of(range);
-        let span = KeySpan { start: span.start, end: Some(span.end) };
         let page = self.log.snapshot.scan(&page_of(span, Direction::Forward)).await?;
         let decoded = page.records.iter().map(|(key, value)| self.log.space.decode_index(key, value));
         let keys = decoded.collect::<Result<Vec<_>, _>>()?;
@@ -101,10 +98,9 @@ impl StoredState {
     /// Those of one partition. All changes of a revision in it are in one slot; slots without changes may lie behind it.
     async fn deleted_in(&self, partition: PartitionId, revision: Revision) -> Result<Vec<Key>, ReadFailure> {
         let span = self.log.space.log_span(partition, Slot(0));
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
-        while let Some(span) = rest {
-            let page = self.log.snapshot.scan(&page_of(span, Direction::Backward)).await?;
-            for (key, value) in &page.records {
+        let mut pages = page_of(span, Direction::Backward).pages();
+        while let Some(page) = pages.next(self.log.snapshot.as_ref()).await? {
+            for (key, value) in &page {
                 let record = self.log.space.decode_log(key, value)?;
                 if record.revision < revision {
                     return Ok(Vec::new());
@@ -116,7 +112,6 @@ impl StoredState {
                     return Ok(deletes.map(|change| change.key).collect());
                 }
             }
-            rest = page.next;
         }
         Ok(Vec::new())
     }
@@ -149,7 +144,6 @@ async fn all_last_written_by(log: &LogReader, leader: Incarnation) -> Result<boo
     Ok(true)
 }
 
-fn page_of(span: KeySpan, direction: Direction) -> Scan {
-    let (records_max, bytes_max) = (STORED_RECORDS_PER_PAGE_MAX, BYTES_PER_PAGE);
-    Scan { span, direction, records_max, bytes_max, values: true }
+fn page_of(span: layout::Span, direction: Direction) -> Scan {
+    Scan { direction, ..Scan::forward(span, STORED_RECORDS_PER_PAGE_MAX, BYTES_PER_PAGE) }
 }

@@ -13,6 +13,7 @@ use model::{Event, KeyMeta, Revision};
 
 use crate::ANSWER_BYTES_MAX;
 use crate::error::ReadFailure;
+use crate::records::compacted_of;
 use cache::ValueCache;
 
 /// One request to the engine asks for at most this much, so that a large list holds only a few pieces of itself twice.
@@ -204,11 +205,7 @@ impl Values {
         &self,
         snapshot: &dyn Snapshot,
     ) -> Result<Option<Revision>, ReadFailure> {
-        match snapshot.get(&self.space.compacted_key()).await? {
-            Some(_) if is_planted(PlantedBug::CompactedUnread) => Ok(None),
-            Some(record) => Ok(Some(self.space.decode_compacted(&record)?)),
-            None => Ok(None),
-        }
+        Ok(compacted_of(snapshot, &self.space).await?.filter(|_| !is_planted(PlantedBug::CompactedUnread)))
     }
 }
 

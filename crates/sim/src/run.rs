@@ -319,7 +319,7 @@ impl Stage {
     async fn records(&self, span: layout::Span) -> Result<Vec<(bytes::Bytes, bytes::Bytes)>, String> {
         let snapshot = self.disk.look().await.map_err(|error| error.to_string())?;
         let scan = Scan {
-            span: KeySpan { start: span.start, end: Some(span.end) },
+            span: KeySpan::from(span),
             direction: Direction::Forward,
             records_max: usize::MAX,
             bytes_max: usize::MAX,

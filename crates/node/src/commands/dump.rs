@@ -295,7 +295,7 @@ impl RecordKind {
             (RecordKind::Object, range) => space.object_span(range.unwrap_or(&KeyRange::all())),
             (RecordKind::System, _) => space.system_span(),
         };
-        KeySpan { start: span.start, end: Some(span.end) }
+        KeySpan::from(span)
     }
 
     fn describe(self, space: &KeySpace, key: &Bytes, value: &Bytes) -> Result<Node, String> {

@@ -10,9 +10,10 @@ use model::LeaseId;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
-use super::{Assignments, Member, Office, answer_too_late};
+use super::{Assignments, Member, answer_too_late};
 use crate::assignment::{Before, FromOwner, Grant, Settled, Tenure, ToOwner};
 use crate::numbering::Numbers;
+use crate::office::Office;
 use crate::shared_log::{WantedFor, Whereabouts};
 use taking_back::TakingBack;
 
@@ -48,6 +49,14 @@ struct Open {
     slot: Slot,
     /// How many of its batches were slow, without a quick one since.
     slow: usize,
+}
+
+/// How far a tenure is. In the first and the last the owner's word is waited for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Offered,
+    Owned,
+    Recalled,
 }
 
 /// How a tenure ends.
@@ -122,7 +131,7 @@ impl Assigned {
         let world = &office.opening.world;
         let shutdown = world.supervisor.shutdown().clone();
         let mut late = world.clock.sleep(HAND_OVER_TIME_MAX);
-        let (mut waits, mut is_recalled) = (true, false);
+        let mut stage = Stage::Offered;
         let mut look = world.clock.sleep(SETTLE_TIME_MAX);
         let mut oldest = None;
         let mut recalled = self.recalled.clone();
@@ -131,25 +140,27 @@ impl Assigned {
                 biased;
                 heard = self.heard.recv() => match heard {
                     // The line has broken: in order it ends with nothing left.
-                    None if !open.numbers.is_empty() || (waits && !is_recalled) => return End::Broken,
+                    None if !open.numbers.is_empty() || stage == Stage::Offered => return End::Broken,
                     None => return End::Over,
                     // It was not called back and has not had it: it could not take it over.
-                    Some(FromOwner::Released(_)) if waits && !is_recalled => return End::Failed,
+                    Some(FromOwner::Released(_)) if stage == Stage::Offered => return End::Failed,
                     Some(FromOwner::Released(_)) if self.assignments.owner_of(self.place).is_some() => {
                         return End::Released;
                     }
                     Some(FromOwner::Released(_)) => return End::Over,
                     Some(FromOwner::Owns(_)) => {
                         self.assignments.set_owner(self.place, Some(self.owner));
-                        waits = is_recalled;
+                        if stage == Stage::Offered {
+                            stage = Stage::Owned;
+                        }
                         false
                     }
                     Some(message) => {
                         self.serve(office, open, message).await;
-                        !is_recalled && open.is_too_slow()
+                        stage != Stage::Recalled && open.is_too_slow()
                     }
                 },
-                () = &mut late, if waits => {
+                () = &mut late, if stage != Stage::Owned => {
                     warn!(partition = self.tenure.partition.0, "a partition is taken from an owner that does not answer");
                     // It may take the partition for its own once it wakes up.
                     self.say(ToOwner::Recall(self.tenure));
@@ -166,19 +177,19 @@ impl Assigned {
                     look = world.clock.sleep(SETTLE_TIME_MAX);
                     false
                 }
-                () = becomes_true(&mut recalled), if !is_recalled => true,
-                Ok(()) = wanted.changed(), if !is_recalled => {
+                () = becomes_true(&mut recalled), if stage != Stage::Recalled => true,
+                Ok(()) = wanted.changed(), if stage != Stage::Recalled => {
                     if *wanted.borrow_and_update() == WantedFor::Several {
                         self.note_fetched();
                     }
                     true
                 }
-                () = shutdown.begun(), if !is_recalled => true,
+                () = shutdown.begun(), if stage != Stage::Recalled => true,
             };
             if recall {
                 self.say(ToOwner::Recall(self.tenure));
                 late = world.clock.sleep(HAND_OVER_TIME_MAX);
-                (waits, is_recalled) = (true, true);
+                stage = Stage::Recalled;
             }
         }
     }

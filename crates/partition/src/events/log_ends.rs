@@ -5,8 +5,8 @@ use layout::KeySpace;
 use layout::log::{LogRecord, PartitionId, Slot};
 use parking_lot::Mutex;
 
-use super::{empty_log, newest_slot, newest_slot_from};
 use crate::error::ReadFailure;
+use crate::records::{empty_log, newest_slot, newest_slot_from};
 
 /// How far each log is known to have come, so that its end is not looked for over all of it: see [`newest_slot_from`].
 #[derive(Debug, Default)]

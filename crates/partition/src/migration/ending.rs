@@ -1,4 +1,4 @@
-use engine::{Batch, KeySpan};
+use engine::Batch;
 use layout::log::{PartitionId, Slot};
 use layout::map::{PARTITIONS_MAX, PartitionMap};
 use layout::meta::Moving;
@@ -82,35 +82,30 @@ impl Migration {
         // Whoever wrote them may have been told other partitions.
         let [first, last] = [PartitionId::SYSTEM, PartitionId::at(PARTITIONS_MAX - 1)]
             .map(|partition| self.space.log_span(partition, Slot(0)));
-        self.delete_span(KeySpan { start: first.start, end: Some(last.end) }).await?;
-        let span = self.space.system_span();
-        self.delete_span(KeySpan { start: span.start, end: Some(span.end) }).await?;
+        self.delete_span(first.start..last.end).await?;
+        self.delete_span(self.space.system_span()).await?;
         let mut batch = Batch::new();
         batch.delete(self.space.compacted_key());
         batch.delete(self.space.partitions_key());
         self.step(batch, Moving { is_ending: false, ..self.state().clone() }).await
     }
 
-    async fn delete_span(&mut self, span: KeySpan) -> Result<(), MigrationFailure> {
-        let mut rest = Some(span);
-        while let Some(span) = rest {
-            let page = self.engine.snapshot().await?.scan(&page_of(span, false)).await?;
+    async fn delete_span(&mut self, span: layout::Span) -> Result<(), MigrationFailure> {
+        let mut pages = page_of(span, false).pages();
+        while let Some(page) = pages.next(self.engine.snapshot().await?.as_ref()).await? {
             let mut batch = Batch::new();
-            page.records.into_iter().for_each(|(key, _)| batch.delete(key));
+            page.into_iter().for_each(|(key, _)| batch.delete(key));
             self.step(batch, self.state().clone()).await?;
-            rest = page.next;
         }
         Ok(())
     }
 
     pub(super) async fn delete_all_replaced(&mut self) -> Result<(), MigrationFailure> {
         let span = self.space.object_span(&KeyRange::all());
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
-        while let Some(span) = rest {
-            let page = self.engine.snapshot().await?.scan(&page_of(span, false)).await?;
-            let objects = page.records.iter().map(|(key, _)| self.space.decode_object_key(key));
+        let mut pages = page_of(span, false).pages();
+        while let Some(page) = pages.next(self.engine.snapshot().await?.as_ref()).await? {
+            let objects = page.iter().map(|(key, _)| self.space.decode_object_key(key));
             self.delete_replaced(&objects.collect::<Result<Vec<_>, _>>()?).await?;
-            rest = page.next;
         }
         Ok(())
     }

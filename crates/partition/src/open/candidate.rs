@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use layout::log::{Epoch, PartitionId, Slot};
 use layout::map::PartitionMap;
-use layout::meta::{Identity, Leader, LeaderTimes, Reclaimed};
+use layout::meta::{Identity, Leader, LeaderTimes};
 use model::KeyRange;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::info;
@@ -17,23 +17,21 @@ use super::loading::{Inherited, Loaded};
 use super::settling::OBJECTS_TIME_MAX;
 use super::takeover::{Lead, Taken};
 use super::{OpenFailure, Opening, Settings, Store, World};
-use crate::assignments::{Assignments, Office};
+use crate::assignments::Assignments;
 use crate::commands::Commands;
 use crate::complaints::Complaints;
 use crate::desk::Shifts;
-use crate::error::ReadFailure;
 use crate::events::ReadAhead;
 use crate::history::History;
 use crate::leadership::LeaderLease;
 use crate::log_writer::{LogWriter, Pen};
 use crate::numbering::Numbering;
+use crate::office::Office;
 use crate::ownership::{Owned, Ownership};
-use crate::reclaim::{Lineage, Reclaimer};
 use crate::replica::Replica;
 use crate::rooms::{self, Rooms};
-use crate::sequencer::{Reach, SendAgain, Sequencer};
+use crate::sequencer::SendAgain;
 use crate::shared_log::SharedLog;
-use crate::source::Source;
 use crate::state::{Parts, Shared, State};
 use crate::system::{self, Heartbeat, QUEUE_CHANGES_MAX, System, SystemSequencer, SystemState};
 use crate::user_keys::UserKeys;
@@ -201,11 +199,10 @@ impl Candidate {
                     return Ok(());
                 }
                 // Somebody else leads after all, or the engine did not answer: this process goes on following.
-                Err(
-                    failure @ (OpenFailure::Contended(_)
-                    | OpenFailure::Write(_)
-                    | OpenFailure::Read(ReadFailure::Unavailable(_))),
-                ) if opening.leadership.lease().is_some() => {
+                Err(failure)
+                    if (failure.may_pass() || matches!(failure, OpenFailure::Contended(_)))
+                        && opening.leadership.lease().is_some() =>
+                {
                     info!(error = %failure, "this server does not lead after all");
                     opening.leadership.release();
                     self.owned.reopen();
@@ -376,56 +373,6 @@ impl Candidate {
         opening.role.saw(opening.as_leader(term));
         opening.role.now_leads();
     }
-}
-
-impl Office {
-    /// One for each partition, and one for what touches several.
-    async fn start_sequencers(&self, shared: &Arc<Shared>, rooms: &Rooms, across: &Shifts) {
-        let newest = shared.published();
-        let sequencer = |reach| Sequencer { shared: shared.clone(), source: self.source(), reach, newest };
-        for (place, room) in rooms.all().iter().enumerate() {
-            if let Some(log) = self.logs.at(place) {
-                room.shifts.lead(sequencer(Reach::One(place, log))).await;
-            }
-        }
-        across.lead(sequencer(Reach::All(self.logs.clone()))).await;
-    }
-
-    /// Where sequencers of this process have their revisions from.
-    pub(crate) fn source(&self) -> Source {
-        Source::Here {
-            numbering: self.numbering.clone(),
-            leadership: self.leadership.clone(),
-            leases: self.leases.clone(),
-            again: self.again.clone(),
-        }
-    }
-
-    /// Has somebody give back what compaction frees in a partition.
-    pub(crate) fn reclaim(
-        &self,
-        shared: &Arc<Shared>,
-        (partition, reclaimed): (PartitionId, Reclaimed),
-        (rooms, map): (&Rooms, &PartitionMap),
-    ) {
-        let Some(room) = rooms.at(partition.place()) else { return };
-        let World { clock, supervisor, .. } = &self.opening.world;
-        let lineage = lineage_of(partition.place(), rooms, map);
-        let (clock, of_partition) = (clock.clone(), (partition, reclaimed));
-        let reclaimer = Reclaimer::new(shared.clone(), clock, of_partition, lineage, room.reclaimed);
-        let (compactions, shutdown) = (self.compactions.clone(), supervisor.shutdown().clone());
-        supervisor.spawn("reclaim", TaskKind::Essential, async move {
-            shutdown.or(reclaimer.run(compactions)).await.unwrap_or(Ok(()))
-        });
-    }
-}
-
-/// Where the keys of the partition at `place` come from.
-fn lineage_of(place: usize, rooms: &Rooms, map: &PartitionMap) -> Lineage {
-    let parents = std::iter::successors(map.parent(place), |(parent, _)| map.parent(*parent));
-    let ancestors = parents.map(|(parent, through)| (PartitionId::at(parent), through)).collect();
-    let parent = map.parent(place).and_then(|(parent, _)| rooms.at(parent));
-    Lineage { ancestors, parent: parent.map(|room| room.reclaimed.subscribe()) }
 }
 
 impl Opening {

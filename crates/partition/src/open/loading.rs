@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
-use engine::{Direction, KeySpan, Scan, Snapshot};
+use engine::{Scan, Snapshot};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -20,10 +20,11 @@ use super::takeover::Taken;
 use super::{OpenFailure, Opening};
 use crate::attachments::Attachments;
 use crate::error::ReadFailure;
-use crate::events::{
-    LOGS_AT_ONCE_MAX, empty_log, newest_slot, newest_slot_from, partition_map, reclaimed_of,
-};
+use crate::events::LOGS_AT_ONCE_MAX;
 use crate::index::{Index, Loader};
+use crate::records::{
+    compacted_of, empty_log, newest_slot, newest_slot_from, partition_map, reclaimed_in, reclaimed_of,
+};
 use crate::replica::Position;
 use crate::system::{Holds, Tables, Trail};
 
@@ -68,7 +69,7 @@ impl Opening {
         let reading: Vec<_> = map.ids().map(|partition| self.position(of_logs, partition).boxed()).collect();
         let positions: Vec<_> = stream::iter(reading).buffered(LOGS_AT_ONCE_MAX).try_collect().await?;
         let revision = positions.iter().map(|of| of.revision).max().unwrap_or(Revision::FIRST);
-        let compacted = self.load_compacted(snapshot.as_ref()).await?;
+        let compacted = compacted_of(snapshot.as_ref(), &self.settings.space).await?;
         let index = self.load_index(snapshot.as_ref()).await?;
         let mut attachments = Attachments::default();
         index.visit(&KeyRange::all(), Revision::MAX, |key, meta| {
@@ -105,7 +106,7 @@ impl Opening {
         let (owned, reclaimed, compacted, tables, trail) = tokio::join!(
             self.check_leading(snapshot, system),
             self.inherit_users(snapshot, users),
-            self.load_compacted(snapshot),
+            compacted_of(snapshot, &self.settings.space),
             self.load_tables(snapshot),
             self.load_trail(snapshot),
         );
@@ -129,14 +130,9 @@ impl Opening {
         let read = tokio::try_join!(snapshot.get_many(&next), snapshot.get_many(&reclaimed));
         let (next, reclaimed) = read.map_err(ReadFailure::from)?;
         let of_each =
-            users.iter().zip(next).zip(reclaimed).map(|(((partition, _), next), reclaimed)| {
-                match (next, reclaimed) {
-                    (Some(_), _) => Err(OpenFailure::Contended(partition.0)),
-                    (None, Some(record)) => {
-                        Ok(space.decode_reclaimed(*partition, &record).map_err(ReadFailure::from)?)
-                    }
-                    (None, None) => Ok(Reclaimed::default()),
-                }
+            users.iter().zip(next).zip(reclaimed).map(|(((partition, _), next), reclaimed)| match next {
+                Some(_) => Err(OpenFailure::Contended(partition.0)),
+                None => Ok(reclaimed_in(reclaimed, space, *partition).map_err(ReadFailure::from)?),
             });
         of_each.collect()
     }
@@ -154,8 +150,7 @@ impl Opening {
 
     pub(super) async fn load_index(&self, snapshot: &dyn Snapshot) -> Result<Index, ReadFailure> {
         let span = self.settings.space.index_span();
-        let all = KeySpan { start: span.start.clone(), end: Some(span.end.clone()) };
-        let borders = self.world.engine.split_points(all, INDEX_PIECES_MAX).await?;
+        let borders = self.world.engine.split_points(span.clone().into(), INDEX_PIECES_MAX).await?;
         let mut loader = Index::loader();
         let pieces = cut(span, borders);
         let reading: Vec<_> =
@@ -203,14 +198,6 @@ impl Opening {
         Ok(tables)
     }
 
-    async fn load_compacted(&self, snapshot: &dyn Snapshot) -> Result<Option<Revision>, ReadFailure> {
-        let space = &self.settings.space;
-        match snapshot.get(&space.compacted_key()).await? {
-            Some(record) => Ok(Some(space.decode_compacted(&record)?)),
-            None => Ok(None),
-        }
-    }
-
     async fn load_trail(&self, snapshot: &dyn Snapshot) -> Result<Trail, ReadFailure> {
         let reclaimed = reclaimed_of(snapshot, &self.settings.space, PartitionId::SYSTEM).await?;
         let mut trail = Trail::default();
@@ -231,20 +218,11 @@ impl Opening {
         span: Span,
         mut record: impl FnMut(&Bytes, &Bytes) -> Result<(), layout::Damaged>,
     ) -> Result<(), ReadFailure> {
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
-        while let Some(span) = rest {
-            let scan = Scan {
-                span,
-                direction: Direction::Forward,
-                records_max: RECORDS_PER_PAGE,
-                bytes_max: BYTES_PER_PAGE,
-                values: true,
-            };
-            let page = snapshot.scan(&scan).await?;
-            for (key, value) in &page.records {
+        let mut pages = Scan::forward(span, RECORDS_PER_PAGE, BYTES_PER_PAGE).pages();
+        while let Some(page) = pages.next(snapshot).await? {
+            for (key, value) in &page {
                 record(key, value)?;
             }
-            rest = page.next;
         }
         Ok(())
     }

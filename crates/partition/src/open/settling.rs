@@ -24,7 +24,7 @@ impl Opening {
         if is_planted(PlantedBug::TakeoverUnsettled) {
             return Ok(());
         }
-        let spans = spans.into_iter().map(|Span { start, end }| KeySpan { start, end: Some(end) });
+        let spans = spans.into_iter().map(KeySpan::from);
         Ok(self.world.engine.settle(&spans.collect::<Vec<_>>()).await?)
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::Barrier;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::loading::{INDEX_PIECES_MAX, LEASE_PIECES};
-use super::takeover::Silence;
+use super::vacancy::Silence;
 use super::*;
 use crate::{Authority, Confirmed, NotConfirmed};
 

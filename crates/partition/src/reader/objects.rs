@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use engine::{Direction, KeySpan, Scan, Snapshot};
-use layout::Span;
 use layout::object::{Object, meta_of};
 use model::{Key, KeyMeta, KeyRange};
 
@@ -127,13 +126,13 @@ impl View {
             let versions = self.newest_version(snapshot, &key).await?.into_iter().collect();
             return Ok(Scanned { range: range.clone(), until: None, versions });
         }
-        let Span { start, end } = self.shared.space.object_span(range);
+        let span = self.shared.space.object_span(range);
         let records_max =
             keys_wanted.saturating_mul(RECORDS_PER_KEY).clamp(RECORDS_PER_STEP_MIN, RECORDS_PER_STEP_MAX);
-        let span = KeySpan { start, end: Some(end) };
-        let (records, complete) = self.object_keys(snapshot, span, records_max).await?;
+        let page =
+            snapshot.scan(&Scan { values: false, ..Scan::forward(span, records_max, usize::MAX) }).await?;
         let mut versions: Vec<Version> = Vec::new();
-        for object_key in records {
+        for (object_key, _) in page.records {
             let (key, revision) = self.shared.space.decode_object_key(&object_key)?;
             if let Some(last) = versions.last_mut()
                 && last.key == key
@@ -146,33 +145,9 @@ impl View {
             versions.push(Version { key, revision, object_key });
         }
         // The last key's versions may go on in the next step.
-        let until = if complete { None } else { self.split_key(snapshot, &mut versions).await? };
+        let until = if page.next.is_none() { None } else { self.split_key(snapshot, &mut versions).await? };
         versions.retain(|version| version.revision <= self.revision);
         Ok(Scanned { range: range.clone(), until, versions })
-    }
-
-    /// The keys of the next object records, and whether these are all.
-    async fn object_keys(
-        &self,
-        snapshot: &dyn Snapshot,
-        mut span: KeySpan,
-        records_max: usize,
-    ) -> Result<(Vec<Bytes>, bool), ReadFailure> {
-        loop {
-            let scan = Scan {
-                span,
-                direction: Direction::Forward,
-                records_max,
-                bytes_max: usize::MAX,
-                values: false,
-            };
-            let page = snapshot.scan(&scan).await?;
-            match page.next {
-                // An engine may stop anywhere.
-                Some(next) if page.records.is_empty() => span = next,
-                next => return Ok((page.records.into_iter().map(|(key, _)| key).collect(), next.is_none())),
-            }
-        }
     }
 
     /// The step ended within the versions of a key: that key is left for the next one, unless it fills a step by

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use model::{ReadRevision, Revision};
+use model::Revision;
 
 use super::UserKeys;
 use crate::error::{ReadFailure, TxnFailure};
@@ -126,16 +126,15 @@ impl Loading<'_> {
         Unread { op, listing }: Unread,
     ) -> Result<RangeOutcome, ReadFailure> {
         let shared = &self.keys.shared;
-        match (listing, op.revision) {
-            (Listing::Found { found, count }, _) => finish(&op, found, count, (&shared.values, newest)).await,
+        match listing {
+            Listing::Found { found, count } => finish(&op, found, count, (&shared.values, newest)).await,
             // The transaction's own pin holds this state, even if it was compacted meanwhile.
-            (Listing::Older, ReadRevision::At(revision)) => {
+            Listing::Older(revision) => {
                 let mut pin = shared.pins.pin(revision);
                 // Without one it may have been reclaimed before this process began to lead.
                 pin.counts &= self.is_pinned;
                 View::pinned(shared.clone(), newest, pin).range(&op).await
             }
-            (Listing::Older, ReadRevision::Latest) => self.keys.open(op.revision).await?.range(&op).await,
         }
     }
 }

@@ -200,7 +200,7 @@ impl EngineView {
 
     async fn records(&self, span: Span) -> Vec<(Bytes, Bytes)> {
         let snapshot = self.0.snapshot().await.unwrap();
-        let mut rest = Some(KeySpan { start: span.start, end: Some(span.end) });
+        let mut rest = Some(KeySpan::from(span));
         let mut records = Vec::new();
         while let Some(span) = rest {
             let scan = Scan {

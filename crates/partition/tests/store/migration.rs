@@ -149,8 +149,7 @@ async fn copy_all(migration: &mut Migration, source: &Source) {
 async fn logs(engine: &MemoryEngine) -> usize {
     let (snapshot, mut logs) = (engine.snapshot().await.unwrap(), 0);
     for partition in (0..8).map(PartitionId) {
-        let span = space().log_span(partition, Slot(0));
-        let span = KeySpan { start: span.start, end: Some(span.end) };
+        let span = KeySpan::from(space().log_span(partition, Slot(0)));
         logs += usize::from(snapshot.first(span, Direction::Forward, false).await.unwrap().is_some());
     }
     logs

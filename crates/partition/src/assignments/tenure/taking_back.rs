@@ -10,9 +10,10 @@ use model::Event;
 use tracing::{info, warn};
 
 use super::{Open, QUICK_TIME_MAX};
-use crate::assignments::{Assignments, Office};
+use crate::assignments::Assignments;
 use crate::error::ReadFailure;
 use crate::log_writer::LogWriter;
+use crate::office::Office;
 use crate::open::{OpenFailure, Taken};
 use crate::shared_log::{HeldLog, SharedLog, Whereabouts};
 
@@ -75,25 +76,14 @@ impl TakingBack<'_> {
         let epoch =
             self.next_epoch().ok_or_else(|| failed("a partition has changed hands too often".to_owned()))?;
         let (taken, events) = loop {
-            let tried = self.take_over(open.slot, epoch, may_be_locked).await;
-            may_be_locked = true;
-            let events = match &tried {
-                // Revisions are all that it could have written with.
-                Ok(_) if !was_writing => Ok(Vec::new()),
-                Ok(taken) => self.events_between(open.slot, taken).await.map_err(OpenFailure::from),
-                Err(failure) => Err(failure.clone()),
-            };
-            match (tried, events) {
-                (Ok(taken), Ok(events)) => break (taken, events),
-                (
-                    _,
-                    Err(OpenFailure::Write(reason) | OpenFailure::Read(ReadFailure::Unavailable(reason))),
-                ) => {
-                    warn!(partition = self.partition.0, error = reason, "a partition is not taken back yet");
+            match self.take_over(&open, epoch, may_be_locked).await {
+                Ok(taken) => break taken,
+                Err(error) if error.may_pass() => {
+                    warn!(partition = self.partition.0, %error, "a partition is not taken back yet")
                 }
-                (_, Err(failure)) => return Err(failed(failure.to_string())),
-                (Err(failure), Ok(_)) => return Err(failed(failure.to_string())),
+                Err(failure) => return Err(failed(failure.to_string())),
             }
+            may_be_locked = true;
             clock.sleep(AGAIN_AFTER).await;
         };
         let events = if is_planted(PlantedBug::TakenBackUnread) { Vec::new() } else { events };
@@ -107,14 +97,24 @@ impl TakingBack<'_> {
         Ok(self.office.opening.pen(self.partition, &taken))
     }
 
-    async fn take_over(&self, known: Slot, epoch: Epoch, may_be_locked: bool) -> Result<Taken, OpenFailure> {
+    /// One try. Answers also what the owner has written and not told.
+    async fn take_over(
+        &self,
+        open: &Open,
+        epoch: Epoch,
+        may_be_locked: bool,
+    ) -> Result<(Taken, Vec<Arc<Event>>), OpenFailure> {
         let (opening, partition) = (&self.office.opening, self.partition);
         // What an owner that died has left on the next slot would be waited for. But where this process may have been replaced, that
         // may be the next leader's takeover, of many logs.
         if may_be_locked && self.office.leadership.confirm().await.is_ok() {
             opening.settle_log(partition).await?;
         }
-        opening.take_over(partition, known, epoch).await
+        let taken = opening.take_over(partition, open.slot, epoch).await?;
+        // Revisions are all that it could have written with.
+        let untold =
+            if open.numbers.is_empty() { Vec::new() } else { self.events_between(open.slot, &taken).await? };
+        Ok((taken, untold))
     }
 
     fn settle(&self, open: Open, events: &[Arc<Event>]) {

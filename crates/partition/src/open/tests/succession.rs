@@ -6,7 +6,7 @@ use tokio::task::coop::unconstrained;
 
 use super::*;
 use crate::ToOwner;
-use crate::open::takeover::TURN;
+use crate::open::vacancy::TURN;
 
 /// A server that does not lead, and its own way to the engine.
 async fn follower(engine: &Arc<Troubled>, seed: u64) -> (Store, Candidate, Arc<FaultEngine>) {
