@@ -88,6 +88,16 @@ pub struct Failure {
     pub reason: String,
 }
 
+/// How the reason of a task begins that has panicked.
+const PANICKED: &str = "it panicked";
+
+impl Failure {
+    /// Whether the task has panicked.
+    pub fn is_panic(&self) -> bool {
+        self.reason.starts_with(PANICKED)
+    }
+}
+
 /// Runs tasks in the place of tokio's runtime: a simulation decides itself which task goes on when.
 ///
 /// A task that panics is the runner's concern: unlike on tokio, nobody is told of it.
@@ -169,7 +179,7 @@ impl Supervisor {
         // What a task that panicked has left half done is its own: others learn of it from its failure.
         let work = AssertUnwindSafe(work).catch_unwind();
         let task = self.tracker.spawn(async move {
-            let ended = work.await.unwrap_or_else(|panic| Err(format!("it panicked: {}", said(&*panic))));
+            let ended = work.await.unwrap_or_else(|panic| Err(format!("{PANICKED}: {}", said(&*panic))));
             if let Err(reason) = ended {
                 supervisor.ended(name, kind, reason);
             }

@@ -20,7 +20,7 @@ use crate::name::with_name;
 use crate::signals::{Signal, Signals};
 use crate::traces::{FLUSH_TIME_MAX, Traces, TracesError};
 use crate::{STOP_TIME_MAX, log, raise_open_files};
-use comeback::{Comeback, Return};
+use comeback::Comeback;
 
 /// The pause before a server that comes back looks again for its files, or its store.
 const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -107,10 +107,7 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
                 drop(sockets);
                 let Err(failure) = drain(running.drain(), &mut signals).await else { return Ok(()) };
                 // What it would have come back from is no failure of one that stops: another server may take over meanwhile.
-                return match comeback.decide(&failure, None, Duration::ZERO) {
-                    Return::After(_) => Ok(()),
-                    Return::Never => Err(failure.into()),
-                };
+                return if comeback.can_follow(&failure) { Ok(()) } else { Err(failure.into()) };
             }
         }
         let departure = running.departure();
@@ -128,7 +125,7 @@ async fn serve_in(world: &World, config: &Config, asked_at: &mut Option<Duration
         };
         let Err(failure) = drained else { return Ok(()) };
         let lasted = world.clock.now() - begun;
-        let Return::After(pause) = comeback.decide(&failure, departure, lasted) else {
+        let Some(pause) = comeback.decide(&failure, departure, lasted) else {
             return Err(failure.into());
         };
         warn!(error = %failure, ?pause, "this server comes back as one that does not lead");

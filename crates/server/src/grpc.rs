@@ -3,6 +3,7 @@
 mod calls;
 mod direct;
 pub(crate) mod message;
+pub(crate) mod paths;
 mod pieces;
 mod request_body;
 mod response_body;
@@ -26,13 +27,13 @@ use crate::backend::Backend;
 use crate::clients::{Caller, head_bytes};
 use crate::hand_over::KeepsLead;
 use crate::metrics::Metrics;
-use crate::peer::forward::{CARRY_OUT, FOLLOW, OWN, is_endless, is_forwarded};
 use crate::peer::packed::ForMembers;
 use crate::peer::remote::MESSAGE_BYTES_MAX;
 use crate::peer::service::PeerService;
 use calls::Calls;
 pub(crate) use calls::{code_of, wants_leader};
 pub(crate) use direct::is_direct;
+use paths::{CARRY_OUT, OWN, ends_at_stop, is_forwarded};
 pub(crate) use pieces::{Offered, Pieces};
 pub(crate) use request_body::RequestBody;
 use request_body::discard;
@@ -148,8 +149,7 @@ impl Grpc {
             *answer.headers_mut() = fleet::introduction(peers.cluster_id, &peers.own.name);
             return answer;
         }
-        // What others forward is finished as calls of clients are, and these streams end in order by themselves.
-        let ends_at_stop = is_endless(path) && ![OWN, CARRY_OUT, FOLLOW].contains(&path);
+        let ends_at_stop = ends_at_stop(path);
         // Both carry many calls, or what came of them.
         let is_of_many = [OWN, CARRY_OUT].contains(&path);
         let is_own = path.starts_with("/orlop.peer.v1.Peer/");

@@ -1,5 +1,4 @@
-//! The gRPC and HTTP surface: etcd's v3 API, health, reflection, metrics, all on one port. The only crate that knows
-//! protobuf.
+//! The gRPC and HTTP surface: etcd's v3 API, health, reflection, metrics, all on one port.
 //!
 //! A connection ([`Server::serve`]), in the clear or by TLS ([`tls`]), carries HTTP/1.1 or HTTP/2; a gRPC call goes through `grpc` (limits, counting, a
 //! span) to its service in `rpc` or `watch`, everything else to `http`. A service turns the request into the types of

@@ -37,6 +37,7 @@ use tonic::body::Body;
 use tracing::warn;
 
 use crate::config::Config;
+use crate::grpc::paths::is_keyed;
 use crate::metrics::FleetMetrics;
 use crate::tls::TlsConnector;
 pub(crate) use answers::{elsewhere, not_leading};
@@ -299,12 +300,12 @@ impl Peers {
     }
 
     /// Why a call that another member forwards is not carried out here; `None` when it is.
-    pub(crate) fn refusal_of(&self, path: &str, headers: &http::HeaderMap) -> Option<http::Response<Body>> {
+    pub(crate) fn refusal_of(&self, path: &str, headers: &http::HeaderMap) -> Option<tonic::Status> {
         if answers::cluster_of(headers) != Some(self.cluster_id) {
             return Some(answers::wrong_cluster());
         }
         // The store knows by itself whether it owns the keys.
-        let may_own = self.has_owners() && forward::is_keyed(path);
+        let may_own = self.has_owners() && is_keyed(path);
         (!may_own && !self.standing.takes_forwarded()).then(answers::not_leading)
     }
 }

@@ -20,15 +20,6 @@ const LED_IN_VAIN_LEASES: u32 = 5;
 /// No more of them count: even more look for the lead on the other side, and one of those has it before.
 const LED_IN_VAIN_MAX: u32 = 8;
 
-/// Whether a server that has failed comes back.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Return {
-    /// After this pause.
-    After(Duration),
-    /// No: the process ends.
-    Never,
-}
-
 /// Decides whether, when and how a server comes back.
 pub(super) struct Comeback {
     is_one_of_several: bool,
@@ -66,21 +57,25 @@ impl Comeback {
         self.past.clone()
     }
 
-    /// What becomes of a server that failed, after it has served for `lasted`.
+    /// Whether a server can come back from this. A panic is a mistake in the program: what it knows is not believed any more.
+    pub(super) fn can_follow(&self, failure: &Failure) -> bool {
+        self.is_one_of_several && !failure.is_panic()
+    }
+
+    /// The pause after which a server comes back that has served for `lasted` and failed; `None` when the process ends.
     pub(super) fn decide(
         &mut self,
         failure: &Failure,
         departure: Option<Departure>,
         lasted: Duration,
-    ) -> Return {
+    ) -> Option<Duration> {
         self.is_first = false;
         self.past.stand_after = Duration::ZERO;
-        // A panic is a mistake in the program: what it knows is not believed any more.
-        if !self.is_one_of_several || failure.reason.contains("panicked") {
-            return Return::Never;
+        if !self.can_follow(failure) {
+            return None;
         }
         match departure {
-            Some(Departure::Refused(_)) => return Return::Never,
+            Some(Departure::Refused(_)) => return None,
             Some(Departure::CutOff { others }) => {
                 let in_vain = LED_IN_VAIN_LEASES * others.min(LED_IN_VAIN_MAX);
                 self.past.stand_after = self.leader_lease * (STAND_OFF_LEASES + in_vain);
@@ -92,7 +87,7 @@ impl Comeback {
         }
         let pause = self.pause;
         self.pause = (self.pause * 2).min(PAUSE_MAX);
-        Return::After(pause)
+        Some(pause)
     }
 }
 
@@ -120,13 +115,13 @@ mod tests {
     fn one_that_was_deposed_comes_back_ever_later_until_it_lasts() {
         let mut comeback = one_of_several();
         let mut decide = |secs| comeback.decide(&failure("deposed"), None, Duration::from_secs(secs));
-        assert_eq!(decide(1), Return::After(PAUSE_MIN));
-        assert_eq!(decide(1), Return::After(PAUSE_MIN * 2));
+        assert_eq!(decide(1), Some(PAUSE_MIN));
+        assert_eq!(decide(1), Some(PAUSE_MIN * 2));
         for _ in 0..20 {
             decide(1);
         }
-        assert_eq!(decide(1), Return::After(PAUSE_MAX));
-        assert_eq!(decide(60), Return::After(PAUSE_MIN));
+        assert_eq!(decide(1), Some(PAUSE_MAX));
+        assert_eq!(decide(60), Some(PAUSE_MIN));
         assert!(!comeback.is_first() && comeback.past().stand_after.is_zero());
     }
 
@@ -155,10 +150,10 @@ mod tests {
     #[test]
     fn one_that_is_alone_or_not_wanted_or_broken_does_not_come_back() {
         let refused = Some(Departure::Refused("two of one name".to_owned()));
-        assert_eq!(one_of_several().decide(&failure("x"), refused, Duration::ZERO), Return::Never);
+        assert_eq!(one_of_several().decide(&failure("x"), refused, Duration::ZERO), None);
         let broken = failure("it panicked: an assertion");
-        assert_eq!(one_of_several().decide(&broken, None, Duration::ZERO), Return::Never);
+        assert_eq!(one_of_several().decide(&broken, None, Duration::ZERO), None);
         let mut alone = Comeback { is_one_of_several: false, ..one_of_several() };
-        assert_eq!(alone.decide(&failure("disk on fire"), None, Duration::ZERO), Return::Never);
+        assert_eq!(alone.decide(&failure("disk on fire"), None, Duration::ZERO), None);
     }
 }

@@ -10,15 +10,14 @@ use tonic::{Code, Status};
 use tonic_health::server::HealthReporter;
 use tracing::{Instrument, Span};
 
+use super::paths::{forwarded_service, is_endless, is_forwarded, is_keyed};
 use super::request_body::discard;
 use super::response_body::Counted;
 use super::services::{Answering, Services, answered};
 use super::{MESSAGE_OVERHEAD_BYTES, is_direct};
 use crate::backend::Backend;
 use crate::error::EtcdError;
-use crate::peer::forward::{
-    Forwarded, Forwarding, body_bytes_max, forwarded_service, is_endless, is_forwarded, is_keyed,
-};
+use crate::peer::forward::{Forwarded, Forwarding, body_bytes_max};
 use crate::peer::packed::ForMembers;
 use crate::peer::{Peers, caller, not_leading};
 use crate::trace::Traces;
@@ -92,10 +91,10 @@ impl Calls {
             return Status::unimplemented("members do not ask this of one another").into_http();
         };
         if let Some(refusal) = peers.refusal_of(path, request.headers()) {
-            return refusal;
+            return refusal.into_http();
         }
         // A call that comes together with others has not kept it yet.
-        let Some(_lead) = self.backend.hand_over.keep_lead() else { return not_leading() };
+        let Some(_lead) = self.backend.hand_over.keep_lead() else { return not_leading().into_http() };
         match leads_owners(path, peers) {
             true => self.forwarding(peers).carry_out_or_pass_on(service, request).await,
             false => answered(self.services.call(service, request).await),

@@ -20,10 +20,10 @@ use tonic::codegen::Service;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 
 use super::message::{gathered, message_of, whole_answer};
+use super::paths::{DELETE_RANGE, PUT, TXN};
 use super::services::Answering;
 use crate::backend::Backend;
 use crate::clients::AnswerRoom;
-use crate::peer::forward::{DELETE_RANGE, PUT, TXN};
 use crate::rpc::kv::KvService;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";

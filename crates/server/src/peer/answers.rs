@@ -1,8 +1,7 @@
 //! Answers between members that clients never see.
 
 use fleet::CLUSTER_HEADER;
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use tonic::body::Body;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -13,30 +12,31 @@ const NOT_LEADING_NAME: &str = "orlop-not-leading";
 /// The leader passes a call on that another member has forwarded.
 const PASSED_ON: HeaderName = HeaderName::from_static("orlop-passed-on");
 
-/// What is said of a change to keys that another member owns: nothing was done.
+/// What is said of a change to keys that another member owns.
 pub(crate) fn elsewhere() -> Status {
-    let mut status = Status::unavailable("another member owns the keys");
-    status.metadata_mut().insert(NOT_LEADING_NAME, MetadataValue::from_static("1"));
-    status
+    undone(Code::Unavailable, "another member owns the keys")
 }
 
-/// The answer of one who does not lead, and has done nothing.
-pub(crate) fn not_leading() -> Response<Body> {
-    let mut response = Status::unavailable("this member does not lead").into_http();
-    response.headers_mut().insert(NOT_LEADING, HeaderValue::from_static("1"));
-    response
+/// The answer of one who does not lead.
+pub(crate) fn not_leading() -> Status {
+    undone(Code::Unavailable, "this member does not lead")
+}
+
+/// The answer of one who serves another store.
+pub(super) fn wrong_cluster() -> Status {
+    undone(Code::FailedPrecondition, "this member serves another store")
+}
+
+/// An error which says that nothing was done, so that the call may be sent to another member.
+fn undone(code: Code, why: &'static str) -> Status {
+    let mut status = Status::new(code, why);
+    status.metadata_mut().insert(NOT_LEADING_NAME, MetadataValue::from_static("1"));
+    status
 }
 
 /// Whether an answer says so.
 pub(super) fn says_not_leading(headers: &HeaderMap) -> bool {
     headers.contains_key(NOT_LEADING)
-}
-
-/// The answer of one who serves another store.
-pub(super) fn wrong_cluster() -> Response<Body> {
-    let mut response = Status::new(Code::FailedPrecondition, "this member serves another store").into_http();
-    response.headers_mut().insert(NOT_LEADING, HeaderValue::from_static("1"));
-    response
 }
 
 /// Marks a call as forwarded by a member of this cluster.
@@ -69,8 +69,9 @@ mod tests {
         assert_eq!(cluster_of(&headers), None);
         mark(&mut headers, u64::MAX);
         assert_eq!(cluster_of(&headers), Some(u64::MAX));
-        assert!(says_not_leading(elsewhere().into_http::<Body>().headers()));
-        assert!(says_not_leading(not_leading().headers()) && says_not_leading(wrong_cluster().headers()));
-        assert!(!says_not_leading(Status::unavailable("").into_http::<Body>().headers()));
+        for undone in [elsewhere(), not_leading(), wrong_cluster()] {
+            assert!(says_not_leading(undone.into_http::<()>().headers()));
+        }
+        assert!(!says_not_leading(Status::unavailable("").into_http::<()>().headers()));
     }
 }

@@ -27,7 +27,7 @@ use super::owners::Owners;
 use super::{Connection, Heard, Link};
 use crate::metrics::FleetMetrics;
 use lag::Lag;
-use upstream::{NotBegun, Upstream};
+use upstream::Upstream;
 
 /// The pause before a stream that broke is made again: doubled each time, up to the maximum.
 const AGAIN_AFTER_MIN: Duration = Duration::from_millis(10);
@@ -49,6 +49,13 @@ pub(crate) enum Lost {
     /// What is stored is damaged, or the store is closed.
     #[error("the log cannot be followed: {0}")]
     Read(ReadFailure),
+}
+
+/// Why what a stream has brought is not taken.
+enum NotTaken {
+    /// The stream is of no more use, or the engine does not answer: the text says why.
+    Stream(String),
+    Lost(Lost),
 }
 
 /// Why a stream is no longer followed.
@@ -151,13 +158,13 @@ impl Following {
             let published = self.store.published_by_leader();
             self.heard.of(published);
             match self.read_log(published).await {
-                Ok(_) => {}
+                Ok(()) | Err(NotTaken::Stream(_)) => {}
                 // The next stream may still bring it, and what was loaded anew would be of no use until then.
-                Err(Lost::Compacted(error)) => {
+                Err(NotTaken::Lost(Lost::Compacted(error))) => {
                     warn!(%error, "the logs cannot be followed: this server stands still until it hears from the leader");
                     return std::future::pending().await;
                 }
-                Err(lost) => return lost,
+                Err(NotTaken::Lost(lost)) => return lost,
             }
         }
     }
@@ -237,8 +244,7 @@ impl Following {
     ) -> Result<End, Lost> {
         let upstream = match self.begin(connection.clone(), in_vain).await {
             Ok(upstream) => upstream,
-            Err(NotBegun::ByLeader(reason)) => return Ok(End::NotBegun(reason)),
-            Err(NotBegun::ByMember(member, reason)) => return Ok(End::NotPassedOn(member, reason)),
+            Err(end) => return Ok(end),
         };
         begun.send_replace(Some(self.clock.now()));
         // The one is followed until the other has begun.
@@ -292,9 +298,13 @@ impl Following {
                     taking.await
                 }
             };
-            if let Err(reason) = taken? {
-                warn!(leader, passed_on_by, reason, "the leader's stream cannot be used");
-                return Ok(upstream.broken(reason));
+            match taken {
+                Ok(()) => {}
+                Err(NotTaken::Lost(lost)) => return Err(lost),
+                Err(NotTaken::Stream(reason)) => {
+                    warn!(leader, passed_on_by, reason, "the leader's stream cannot be used");
+                    return Ok(upstream.broken(reason));
+                }
             }
             // Whoever is fed here is told that this process's position is published. What it has loaded may lie above that, with
             // something below still on its way: the other one would read the logs without it, and never look there again.
@@ -304,8 +314,8 @@ impl Following {
         }
     }
 
-    /// Takes what the leader sent; the inner error says why the stream is of no more use.
-    async fn take(&self, replica: &Replica, item: FollowResponse) -> Result<Result<(), String>, Lost> {
+    /// Takes what the leader sent.
+    async fn take(&self, replica: &Replica, item: FollowResponse) -> Result<(), NotTaken> {
         // Whoever was sent to another member has gone there already.
         let FollowResponse { batch, compacted, published, owners, follow_instead: _ } = item;
         if let Some(owners) = owners {
@@ -313,77 +323,60 @@ impl Following {
             self.feeds.hand(|| Passed { owners: Some(owners.encode_to_vec().into()), ..Passed::default() });
         }
         if let Some(compacted) = compacted {
-            match revision_from_wire(compacted) {
-                Ok(compacted) => {
-                    replica.compacted(compacted);
-                    self.feeds.hand(|| Passed { compacted: Some(compacted.get()), ..Passed::default() });
-                }
-                Err(reason) => return Ok(Err(reason)),
-            }
+            let compacted = revision_from_wire(compacted).map_err(NotTaken::Stream)?;
+            replica.compacted(compacted);
+            self.feeds.hand(|| Passed { compacted: Some(compacted.get()), ..Passed::default() });
         }
         if published.is_none() && batch.is_none() {
-            return Ok(Ok(()));
+            return Ok(());
         }
-        let shown = self.show(replica, published, batch).await?;
+        let shown = self.show(replica, published, batch).await;
         // It stays so from stream to stream, each of which says how far things are published.
         self.held_up.send_if_modified(|was| std::mem::replace(was, shown.is_err()) != shown.is_err());
-        Ok(shown)
+        shown
     }
 
-    /// Brings the replica through `published`, and then through `batch`; the inner error says why it does not get there.
+    /// Brings the replica through `published`, and then through `batch`.
     async fn show(
         &self,
         replica: &Replica,
         published: Option<i64>,
         batch: Option<Batch>,
-    ) -> Result<Result<(), String>, Lost> {
+    ) -> Result<(), NotTaken> {
         if let Some(published) = published {
-            let through = match revision_from_wire(published) {
-                Ok(published) => {
-                    self.heard.of(published);
-                    published
-                }
-                Err(reason) => return Ok(Err(reason)),
-            };
-            if let Err(reason) = self.read_log(through).await? {
-                return Ok(Err(reason));
-            }
+            let published = revision_from_wire(published).map_err(NotTaken::Stream)?;
+            self.heard.of(published);
+            self.read_log(published).await?;
         }
-        let batch = match batch.map(batch_from_wire).transpose() {
-            Ok(Some(batch)) => {
-                self.heard.of(batch.revision);
-                Arc::new(batch)
-            }
-            Ok(None) => return Ok(Ok(())),
-            Err(reason) => return Ok(Err(reason)),
-        };
+        let Some(batch) = batch else { return Ok(()) };
+        let batch = Arc::new(batch_from_wire(batch).map_err(NotTaken::Stream)?);
+        self.heard.of(batch.revision);
         if replica.apply(batch.clone()).await != Applied::Gap {
-            return Ok(Ok(()));
+            return Ok(());
         }
         debug!(after = batch.after.get(), position = replica.position().get(), "a batch is missing");
-        if let Err(reason) = self.read_log(replica.before(&batch)).await? {
-            return Ok(Err(reason));
-        }
+        self.read_log(replica.before(&batch)).await?;
         match replica.apply(batch).await {
-            Applied::Gap => Ok(Err("the log lacks what came before a published batch".to_owned())),
-            Applied::Done | Applied::Known => Ok(Ok(())),
+            Applied::Gap => {
+                Err(NotTaken::Stream("the log lacks what came before a published batch".to_owned()))
+            }
+            Applied::Done | Applied::Known => Ok(()),
         }
     }
 
-    /// Reads the log so far; the inner error says why the engine does not answer.
-    async fn read_log(&self, through: Revision) -> Result<Result<(), String>, Lost> {
+    async fn read_log(&self, through: Revision) -> Result<(), NotTaken> {
         let replica = self.store.replica();
         if replica.lacks(through) {
             self.metrics.log_reads.inc();
         }
         match replica.catch_up(through).await {
-            Ok(_) => Ok(Ok(())),
+            Ok(_) => Ok(()),
             Err(ReadFailure::Unavailable(reason)) => {
                 debug!(error = reason, "the log cannot be read");
-                Ok(Err(reason))
+                Err(NotTaken::Stream(reason))
             }
-            Err(failure @ ReadFailure::Compacted(_)) => Err(Lost::Compacted(failure)),
-            Err(failure) => Err(Lost::Read(failure)),
+            Err(failure @ ReadFailure::Compacted(_)) => Err(NotTaken::Lost(Lost::Compacted(failure))),
+            Err(failure) => Err(NotTaken::Lost(Lost::Read(failure))),
         }
     }
 

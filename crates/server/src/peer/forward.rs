@@ -1,4 +1,4 @@
-//! Calls that are carried out by whoever leads.
+//! Calls that are carried out by whoever leads, or owns their keys.
 //!
 //! A call that may have reached the leader is never sent again (`docs/protocol.md`, R27): it is answered as one whose
 //! outcome is unknown. One that certainly did not reach it, or that it did not look at, waits for the next leader.
@@ -33,6 +33,9 @@ use crate::clients::{Caller, Turns};
 use crate::error::EtcdError;
 use crate::grpc::code_of;
 use crate::grpc::message::{gathered, whole_answer};
+use crate::grpc::paths::{
+    COMPACT, DELETE_RANGE, KEEP_ALIVE, MOVE, PUT, SNAPSHOT, TXN, forwarded_service, is_keyed,
+};
 use crate::inline::own_task;
 use crate::serve::PEER_STREAMS_MAX;
 use crate::trace;
@@ -42,43 +45,6 @@ pub(crate) use room::{Backlog, Room, Share};
 pub(super) use room::{FORWARDED_MAX, Taken};
 use tries::Tries;
 use turns::in_turn;
-
-/// What has to be done by the leader, or by the owner of keys: whatever changes something, and what the leader alone knows.
-const FORWARDED: [&str; 15] = [
-    PUT,
-    DELETE_RANGE,
-    TXN,
-    COMPACT,
-    "/etcdserverpb.Lease/LeaseGrant",
-    "/etcdserverpb.Lease/LeaseRevoke",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    KEEP_ALIVE,
-    "/etcdserverpb.Maintenance/Alarm",
-    SNAPSHOT,
-    "/etcdserverpb.Cluster/MemberList",
-    "/orlop.v1.Partitions/List",
-    "/orlop.v1.Partitions/Split",
-    MOVE,
-];
-/// Changes keys, which may have an owner of their own.
-pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
-pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
-pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
-/// A stream between members on which partitions are assigned.
-pub(crate) const OWN: &str = "/orlop.peer.v1.Peer/Own";
-/// A stream between members of what is published.
-pub(crate) const FOLLOW: &str = "/orlop.peer.v1.Peer/Follow";
-/// A stream between members on which calls go together.
-pub(crate) const CARRY_OUT: &str = "/orlop.peer.v1.Peer/CarryOut";
-/// May take long: it can wait until what was compacted is gone.
-const COMPACT: &str = "/etcdserverpb.KV/Compact";
-/// Waits until a partition has changed hands.
-const MOVE: &str = "/orlop.v1.Partitions/Move";
-/// A stream in both directions.
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-/// A stream of answers, as long as the store is large.
-const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// So many snapshots are passed on at a time. What a client has not taken of one fills its stream's window, a quarter of that of
 /// the connection to the leader, which all clients and the heartbeats share.
@@ -94,27 +60,6 @@ const OF_A_CONNECTION: [HeaderName; 4] =
 const SAID_BY_CLIENT: [&str; 5] = ["content-type", "te", "grpc-encoding", "grpc-timeout", "traceparent"];
 /// None of these is longer. Headers that do not fit into a few frames would end the connection, which all clients share.
 const SAID_BYTES_MAX: usize = 100;
-
-/// Whether a call belongs to the leader.
-pub(crate) fn is_forwarded(path: &str) -> bool {
-    FORWARDED.contains(&path)
-}
-
-/// The service of a call that belongs to the leader.
-pub(crate) fn forwarded_service(path: &str) -> Option<&'static str> {
-    let path = FORWARDED.into_iter().find(|forwarded| *forwarded == path)?;
-    path.trim_start_matches('/').split_once('/').map(|(service, _)| service)
-}
-
-/// Whether a call changes keys, which may have another owner than the leader.
-pub(crate) fn is_keyed(path: &str) -> bool {
-    [PUT, DELETE_RANGE, TXN].contains(&path)
-}
-
-/// Whether a call between members lasts for as long as they like.
-pub(crate) fn is_endless(path: &str) -> bool {
-    [KEEP_ALIVE, FOLLOW, "/orlop.peer.v1.Peer/ConfirmEach", OWN, CARRY_OUT].contains(&path)
-}
 
 /// Carries calls out in this process.
 #[async_trait]
@@ -391,7 +336,7 @@ impl Forwarding<'_> {
         Ok(Forwarded::Answered(response.map(|body| Body::new(body.map_frame(keeps_place)))))
     }
 
-    /// The call as it goes to the leader: with the deadline, the trace and whatever else that one has to know.
+    /// The call as it goes to another member: with the deadline, the trace and whatever else that one has to know.
     fn addressed(&self, head: &Parts, body: Body, to: &Connection) -> Result<Request<Body>, String> {
         let uri: Uri = format!("{}{}", to.origin(), head.uri.path())
             .parse()
@@ -534,14 +479,5 @@ mod tests {
         // What another server says is all meant for whom it goes on to.
         head.extensions.insert(caller::OnBehalf::Unknown);
         assert!(passed_on(&head).contains_key("orlop-passed-on"));
-    }
-
-    #[test]
-    fn what_changes_something_goes_to_the_leader_and_what_reads_does_not() {
-        for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseKeepAlive"] {
-            assert!(is_forwarded(path));
-        }
-        let stays = ["/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch", "/orlop.peer.v1.Peer/Join"];
-        assert!(!stays.into_iter().any(is_forwarded));
     }
 }

@@ -1,4 +1,4 @@
-//! What a leader answers to the other members.
+//! What a member answers to the others: most of it only as the leader.
 
 use std::iter::{from_fn, once};
 use std::ops::Range;
@@ -70,7 +70,7 @@ impl PeerService {
     fn check_cluster(&self, cluster_id: u64) -> Result<(), Status> {
         match cluster_id == self.peers.cluster_id {
             true => Ok(()),
-            false => Err(status_of(&answers::wrong_cluster())),
+            false => Err(answers::wrong_cluster()),
         }
     }
 
@@ -83,7 +83,7 @@ impl PeerService {
         tokio::select! {
             biased;
             Ok(_) = leading.wait_for(|leads| *leads) => Ok(()),
-            _ = in_vain => Err(status_of(&answers::not_leading())),
+            _ = in_vain => Err(answers::not_leading()),
         }
     }
 
@@ -239,7 +239,7 @@ impl Peer for PeerService {
         let Hello { cluster_id, member } =
             hello.ok_or_else(|| Status::invalid_argument("the first message has to say who speaks"))?;
         self.check(cluster_id).await?;
-        let lead = self.backend.hand_over.keep_lead().ok_or_else(|| status_of(&answers::not_leading()))?;
+        let lead = self.backend.hand_over.keep_lead().ok_or_else(answers::not_leading)?;
         let member = member_from_wire(member.unwrap_or_default());
         info!(member = member.name, "a member can own partitions");
         let (to_member, mut from_here) = mpsc::unbounded_channel();
@@ -267,10 +267,6 @@ impl Peer for PeerService {
         let items = stream::poll_fn(move |context| from_here.poll_recv(context));
         Ok(Response::new(items.map(Ok).boxed()))
     }
-}
-
-fn status_of(response: &HttpResponse<Body>) -> Status {
-    Status::from_header_map(response.headers()).unwrap_or_else(|| Status::unavailable("not leading"))
 }
 
 fn nothing_to_pass_on() -> Status {

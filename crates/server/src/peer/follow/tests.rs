@@ -414,7 +414,10 @@ fn owners_of(partitions: u32) -> FollowResponse {
 async fn who_fails_to_read_what_it_has_missed_is_held_up_from_stream_to_stream() {
     let all = Follows::new(Revision::FIRST).await;
     let is_held_up_after = async |item| {
-        let _ = all.following.take(&all.following.store.replica(), item).await.unwrap();
+        assert!(!matches!(
+            all.following.take(&all.following.store.replica(), item).await,
+            Err(NotTaken::Lost(_))
+        ));
         *all.following.held_up.borrow()
     };
     let published = || FollowResponse { published: Some(5), ..Default::default() };

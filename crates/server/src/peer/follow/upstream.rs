@@ -37,14 +37,6 @@ pub(super) struct Upstream {
     _link: Option<MemberLink>,
 }
 
-/// Why none has begun, in words.
-pub(super) enum NotBegun {
-    /// The leader begins none, perhaps because it does not lead.
-    ByLeader(String),
-    /// A member begins none to which this one was sent.
-    ByMember(String, String),
-}
-
 impl Upstream {
     /// The next item; none when the stream has ended. An error also when a member passes on too late what the leader has
     /// published, by this `lag`: every read of the newest waits for it. Cancel-safe.
@@ -90,15 +82,15 @@ impl Upstream {
 
 impl Following {
     /// Begins a stream where the leader says. `in_vain` names members that are not to be tried.
-    pub(super) async fn begin(&self, leader: Connection, in_vain: &[String]) -> Result<Upstream, NotBegun> {
+    pub(super) async fn begin(&self, leader: Connection, in_vain: &[String]) -> Result<Upstream, End> {
         let asked = self.in_time(self.ask(leader, None, in_vain)).await;
-        let mut upstream = asked.map_err(NotBegun::ByLeader)?;
+        let mut upstream = asked.map_err(End::NotBegun)?;
         for _ in 0..SENT_ON_MAX {
             let Some(member) = upstream.sends_to() else { return Ok(upstream) };
             let asked = self.in_time(self.ask_member(&member, in_vain)).await;
-            upstream = asked.map_err(|reason| NotBegun::ByMember(member.name, reason))?;
+            upstream = asked.map_err(|reason| End::NotPassedOn(member.name, reason))?;
         }
-        Err(NotBegun::ByLeader("one member sends to the next, without an end".to_owned()))
+        Err(End::NotBegun("one member sends to the next, without an end".to_owned()))
     }
 
     /// A stream in the place of one that was begun with these names `in_vain`, if that may be one too many for its sender. Else after a

@@ -1,0 +1,106 @@
+//! A TiKV that some servers do not reach, that sheds load, or that is full.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_alone_does_not_reach_a_store_of_tikv_gives_way() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_keys();
+    let [mut leader] = members_with(&cluster.second_entrance(), ["a"], &[PATIENT]).await;
+    let other = Member::start_with(&cluster, "b", &[PATIENT]);
+    other.ready().await;
+    let channel = other.connect().await;
+    put(&channel, "before", "1").await.unwrap();
+    cluster.admin(&format!("/cut?region={region}"));
+    while put(&channel, "after", "1").await.is_err() {
+        pause().await;
+    }
+    assert!(other.leads().await);
+    assert_eq!(get(&channel, "before").await.as_deref(), Some("1"));
+    leader.program.log_line("does not reach a part of TiKV which the server b does");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_does_not_reach_a_store_which_the_leader_does_is_not_ready_until_it_does() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_keys();
+    let [leader] = members_with(&cluster, ["a"], &[PATIENT]).await;
+    put(&leader.connect().await, "key", "1").await.unwrap();
+    // It comes later, and so has to read the value in TiKV.
+    let mut other = Member::start_with(&cluster.second_entrance(), "b", &[PATIENT]);
+    other.ready().await;
+    cluster.admin(&format!("/cut?region={region}"));
+    let channel = other.connect().await;
+    let read = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+    let says_so =
+        |(code, why): (_, String)| code == 503 && why.contains("a part of TiKV which the server a does");
+    while !says_so(http(&other.address, "/readyz")) {
+        KvClient::new(channel.clone()).range(read.clone()).await.unwrap_err();
+    }
+    other.program.log_line("Until then it is not ready");
+    assert_eq!(http(&other.address, "/livez").0, 200);
+    // From now on the leader answers no probe in time. Two reads in vain take longer than a comparison.
+    cluster.admin(&format!("/stop?region={region}"));
+    for _ in 0..2 {
+        KvClient::new(channel.clone()).range(read.clone()).await.unwrap_err();
+    }
+    assert!(says_so(http(&other.address, "/readyz")), "nothing has become better here");
+    cluster.admin(&format!("/transfer?region={region}"));
+    other.program.log_line("reaches that part of TiKV again");
+    other.ready().await;
+    assert_eq!(get(&channel, "key").await.as_deref(), Some("1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_keys();
+    let [mut leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let (channel, term) = (other.connect().await, leader.status().await.raft_term);
+    cluster.admin(&format!("/stop?region={region}"));
+    put(&channel, "key", "1").await.unwrap_err();
+    leader.program.log_line("no other server reaches that part of TiKV either");
+    cluster.admin(&format!("/transfer?region={region}"));
+    while put(&channel, "key", "2").await.is_err() {
+        pause().await;
+    }
+    assert_eq!(leader.status().await.raft_term, term);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tikv_that_sheds_all_load_takes_heartbeats_and_what_they_wait_for() {
+    let cluster = Cluster::with_faults();
+    let [leader] = members_with(&cluster, ["a"], &[PATIENT]).await;
+    let channel = leader.connect().await;
+    put(&channel, "key", "1").await.unwrap();
+    for method in ["KvPrewrite", "KvCommit"] {
+        cluster.admin(&format!("/inject?method={method}&kind=flowcontrol&count=1000000"));
+    }
+    let lease = LeaseGrantRequest { ttl: 600, id: 0 };
+    LeaseClient::new(channel.clone()).lease_grant(lease).await.unwrap();
+    // Beyond the leader's lease: only a heartbeat lets it answer again.
+    cluster.admin("/advance?ms=30000");
+    while try_get(&channel, "key").await.is_err() {
+        pause().await;
+    }
+    put(&channel, "key", "2").await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_on_a_full_tikv_is_still_read() {
+    let cluster = Cluster::with_faults();
+    let [mut leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let channel = other.connect().await;
+    put(&channel, "key", "1").await.unwrap();
+    cluster.admin("/inject?method=KvPrewrite&kind=diskfull&count=1000000");
+    leader.program.log_line("TiKV is full");
+    // Beyond the lease.
+    cluster.admin("/advance?ms=30000");
+    for channel in [&leader.connect().await, &channel] {
+        assert_eq!(get(channel, "key").await.as_deref(), Some("1"));
+    }
+    cluster.admin("/clear");
+    while put(&channel, "key", "2").await.is_err() {
+        pause().await;
+    }
+}
