@@ -11,7 +11,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not scraped"
           description: "The server does not answer for its metrics. With one process the whole store is down; on TiKV
-            the others go on. Look at its log: the last line says why it stopped."
+            the others go on. Ask its /readyz: one that loads, or waits for TiKV or a leader, has no metrics yet. If it
+            has stopped, the last line of its log says why."
       - alert: OrlopGone
         # A pod that is not there is no target, and has no `up` that could be 0.
         expr: max by (job) (max_over_time(up{job=~".*orlop.*"}[6h])) unless max by (job) (up{job=~".*orlop.*"})
@@ -61,7 +62,7 @@ groups:
           severity: warning
         annotations:
           summary: "The leader of {{ $labels.job }} does not hear from every server that is up"
-          description: "Such a server cannot follow. Look at orlop_heartbeats_failed_total, and at its log."
+          description: "Such a server may answer no write, and no read of the newest. Look at its /readyz, and at its log."
       - alert: OrlopWritesUndetermined
         # More than one in a thousand: clients that go away are few where the store is well.
         expr: |

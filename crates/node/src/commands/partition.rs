@@ -68,8 +68,9 @@ Exit codes: 0 split, 1 not split, or not known, as it says; 64 the command line 
 pub(super) const ABOUT_MOVE: &str = "\
 Gives a partition to the server of this name, and waits until that one owns it.
 
-Otherwise partitions are spread evenly; this one is left where it is. That ends when the server stops, when another one comes to
-lead, and when the leader fetches the partition back: to split it, or for a transaction over several partitions.";
+Otherwise partitions are spread evenly; this one is left where it is. That ends when the server stops, is not reached, is too slow
+or falls behind, when another one comes to lead, and when the leader fetches the partition back: to split it, or for a
+transaction over several partitions.";
 
 pub(super) const DETAILS_MOVE: &str = "\
 Example: partition 3 to the server whose --name is orlop-1

@@ -476,7 +476,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         detail: "At least `500ms`. Give all servers of a store the same, or change it server by server: nobody takes over before \
                  both its own and the leader's are over. Only used with `--engine tikv`, where one \
                  server leads: without it the others answer no write and no read of the newest. Shorter means a shorter gap after a crash; longer bears longer pauses \
-                 of the leader and of TiKV. A request is answered within 5 s more, or told that its time is up. A leader that is asked to stop hands over at once.",
+                 of the leader and of TiKV. A write is answered within 5 s more, or told that its time is up. A leader that is asked to stop hands over when its writes are done.",
         set: |config, value| {
             duration::at_least(value, LEADER_LEASE_MIN).map(|lease| config.leader_lease = lease)
         },
@@ -528,8 +528,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "all",
         family: Family::Own,
         summary: "Which servers write to the partitions: `all`, or the `leader` alone",
-        detail: "Only used with `--engine tikv`. With `all` the leader gives partitions to the other servers, about as many \
-                 to each, and takes back those of one that stops or is silent for a lease; it numbers what they write. What \
+        detail: "Only used with `--engine tikv`. With `all` the leader gives partitions to the other servers, so that each \
+                 has about as much to write, and takes back those of one that stops or is silent for a lease; it numbers what they write. What \
                  touches several partitions is written by the leader, which fetches them back for that. The leader's \
                  setting counts for what it gives, and each server's own for what it takes.",
         set: |config, value| {
