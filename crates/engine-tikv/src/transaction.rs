@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::{Batch, BatchClass, Write};
 use tikv_client::{Error, Timestamp, TimestampExt, TransactionClient};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::debug;
@@ -156,11 +156,11 @@ impl Transaction {
             keys.partition(|mutation| mutation.key == self.primary);
         self.is_commit_sent = true;
         let left = self.commit_primary(&commit, &primary, secondaries).await?;
-        let Some(mut behind) = self.commit_behind(commit, left) else { return Ok(()) };
-        if self.mutations.is_read_next {
-            let _ = timeout(SECONDARIES_TIME_MAX, behind.join_next()).await;
+        if let Some(ended) = self.commit_behind(commit, left)
+            && self.mutations.is_read_next
+        {
+            let _ = timeout(SECONDARIES_TIME_MAX, ended).await;
         }
-        behind.detach_all();
         Ok(())
     }
 
@@ -222,22 +222,28 @@ impl Transaction {
         self.sender.carry_out(commit, primary, UNLOCKING).await.map(|_| secondaries)
     }
 
-    /// In a task, for which nobody has to wait. Locks that stay are committed by whoever meets them.
-    fn commit_behind(&self, commit: CommitRequest, secondaries: Vec<Mutation>) -> Option<JoinSet<()>> {
+    /// In a task, for whose end nobody has to wait. Locks that stay are committed by whoever meets them.
+    fn commit_behind(
+        &self,
+        commit: CommitRequest,
+        secondaries: Vec<Mutation>,
+    ) -> Option<oneshot::Receiver<()>> {
         if secondaries.is_empty() {
             return None;
         }
         let permit = self.behind.clone().try_acquire_owned().ok()?;
         let (mut task, sender) = (JoinSet::new(), self.sender.clone());
+        let (ends, ended) = oneshot::channel();
         task.spawn(async move {
-            let _permit = permit;
+            let _until_its_end = (permit, ends);
             match timeout(COMMIT_TIME_MAX, sender.carry_out(&commit, &secondaries, UNLOCKING)).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => debug!(reason = text(&error), "secondary keys stay locked"),
                 Err(_) => debug!("secondary keys stay locked: committing them took too long"),
             }
         });
-        Some(task)
+        task.detach_all();
+        Some(ended)
     }
 
     /// Takes its locks away, also those that are still on their way. It must be certain that it is not committed.

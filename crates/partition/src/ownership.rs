@@ -209,8 +209,8 @@ impl Ownership {
     }
 
     fn recall(&self, tenure: &Tenure, recall: &watch::Sender<bool>) {
-        // What comes from now on goes to the leader, also while a batch is stuck here.
         recall.send_replace(true);
+        // What comes from now on goes to the leader, also while a batch is stuck here.
         self.owned.end(tenure.partition.place(), tenure.epoch);
     }
 

@@ -133,7 +133,7 @@ async fn a_takeover_of_logs_in_two_regions_waits_a_while_for_the_second_one() {
     for slot in &slots {
         batch.insert(slot.clone(), Bytes::from("taken"));
     }
-    cluster.inject("KvCommit", "stall", &slots[1], 1).await;
+    cluster.inject("KvCommit", "stall", &slots[1], 1_000).await;
     let begun = SystemClock.now();
     assert_eq!(engine.commit(batch).await, Ok(()));
     assert!(SystemClock.now() - begun >= SECONDARIES_TIME_MAX);

@@ -92,7 +92,8 @@ impl Migration {
 
     async fn delete_span(&mut self, span: layout::Span) -> Result<(), MigrationFailure> {
         let mut pages = page_of(span, false).pages();
-        while let Some(page) = pages.next(self.engine.snapshot().await?.as_ref()).await? {
+        while pages.has_more() {
+            let page = pages.next(self.engine.snapshot().await?.as_ref()).await?.unwrap_or_default();
             let mut batch = Batch::new();
             page.into_iter().for_each(|(key, _)| batch.delete(key));
             self.step(batch, self.state().clone()).await?;
@@ -103,7 +104,8 @@ impl Migration {
     pub(super) async fn delete_all_replaced(&mut self) -> Result<(), MigrationFailure> {
         let span = self.space.object_span(&KeyRange::all());
         let mut pages = page_of(span, false).pages();
-        while let Some(page) = pages.next(self.engine.snapshot().await?.as_ref()).await? {
+        while pages.has_more() {
+            let page = pages.next(self.engine.snapshot().await?.as_ref()).await?.unwrap_or_default();
             let objects = page.iter().map(|(key, _)| self.space.decode_object_key(key));
             self.delete_replaced(&objects.collect::<Result<Vec<_>, _>>()?).await?;
         }

@@ -12,6 +12,7 @@ use tracing::{info, warn};
 
 use super::{OpenFailure, Opening};
 use crate::error::ReadFailure;
+use crate::leadership::NotConfirmed;
 
 /// For how long objects are searched for locks while nobody can write. They are nearly all of a store's regions, and a lock there holds
 /// somebody up only if its batch has reached neither the log nor the index: else that is decided by now.
@@ -60,10 +61,21 @@ impl Opening {
         read: impl Future<Output = Result<T, OpenFailure>>,
     ) -> Result<T, OpenFailure> {
         let (clock, mut read) = (self.world.clock.as_ref(), pin!(read));
-        match before(clock, clock.now() + patience, &mut read).await {
-            Some(read) => read,
-            None => Ok(tokio::try_join!(read, self.patiently(|| self.settle_inheritance()))?.0),
+        if let Some(read) = before(clock, clock.now() + patience, &mut read).await {
+            return read;
         }
+        let settle = async {
+            match self.may_be_replaced().await {
+                true => Ok(()),
+                false => self.patiently(|| self.settle_inheritance()).await,
+            }
+        };
+        Ok(tokio::try_join!(read, settle)?.0)
+    }
+
+    /// Then a lock that is in the way is waited for: it may be of the next leader's takeover, of many logs.
+    pub(crate) async fn may_be_replaced(&self) -> bool {
+        self.leadership.confirm().await == Err(NotConfirmed::Lapsed)
     }
 
     /// As [`Opening::settle`], in what clients have written to `range`, for `time_max` at most. What is left holds up who meets it

@@ -208,7 +208,10 @@ impl Opening {
             .filter_map(|(partition, _, takeover)| Some((*partition, takeover.as_ref()?)))
             .collect();
         // Once, whatever comes of it: each further try would lock the sound logs again while it waits for one that is not.
-        join_all(takeovers.chunks(ENDS_AT_ONCE_MAX).map(|together| self.offer(together))).await;
+        let offers = join_all(takeovers.chunks(ENDS_AT_ONCE_MAX).map(|together| self.offer(together))).await;
+        for error in offers.into_iter().filter_map(Result::err) {
+            debug!(%error, "some logs are not taken over together");
+        }
         let failed = &Shutdown::new();
         // Each finds that its takeover is the newest slot (R4), or writes it by itself.
         let take_over = |(partition, last, offered): (_, _, Option<Taken>)| async move {

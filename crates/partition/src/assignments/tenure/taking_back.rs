@@ -105,9 +105,8 @@ impl TakingBack<'_> {
         may_be_locked: bool,
     ) -> Result<(Taken, Vec<Arc<Event>>), OpenFailure> {
         let (opening, partition) = (&self.office.opening, self.partition);
-        // What an owner that died has left on the next slot would be waited for. But where this process may have been replaced, that
-        // may be the next leader's takeover, of many logs.
-        if may_be_locked && self.office.leadership.confirm().await.is_ok() {
+        if may_be_locked && !opening.may_be_replaced().await {
+            // What an owner that died has left on the next slot would be waited for.
             opening.settle_log(partition).await?;
         }
         let taken = opening.take_over(partition, open.slot, epoch).await?;

@@ -115,6 +115,7 @@ async fn about_to_take_over(
         (leader_of(partitions as u64, engine).await, Arc::new(FaultEngine::new(engine.clone())));
     let opening =
         Opening::new(World { engine: way.clone(), ..engine.world(1) }, leased(), Presence::default());
+    opening.leadership.extend(Some(engine.clock.now())).await;
     let taking = async move {
         let epoch = Epoch::in_term(Epoch(dead.term() + 1), 0).unwrap();
         Ok(opening.take_over_together((0..partitions).map(PartitionId::at).collect(), epoch).await?.len())
@@ -143,10 +144,13 @@ async fn a_takeover_that_is_refused_for_good_fails_no_later_for_having_many_logs
 /// As of a candidate that was stopped while its takeovers were on their way.
 #[tokio::test]
 async fn a_lock_that_comes_to_a_log_behind_the_search_is_not_waited_out() {
-    let engine = Arc::<Troubled>::default();
-    let (taking, _) = about_to_take_over(3, &engine).await;
-    engine.is_locked.send_replace(true);
-    assert_eq!(engine.within(LEASE.beat(), taking).await, Some(Ok(3)));
+    for (slept, taken) in [(Duration::ZERO, Some(Ok(3))), (LEASE.length, None)] {
+        let engine = Arc::<Troubled>::default();
+        let (taking, _) = about_to_take_over(3, &engine).await;
+        engine.clock.advance(slept);
+        engine.is_locked.send_replace(true);
+        assert_eq!(engine.within(LEASE.beat(), taking).await, taken, "but by who may be replaced");
+    }
 }
 
 #[tokio::test]
