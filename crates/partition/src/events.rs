@@ -280,7 +280,7 @@ impl Shared {
     /// The first slot whose revision is not below `from`, or the one after the newest.
     ///
     /// Found by halving, above the trimmed slots: TiKV keeps what is deleted for a while, and each look among them would pass over all.
-    /// The record of the trimming may be behind them after an unclear outcome, so some are passed over nevertheless.
+    /// The record of the trimming may be behind them after a step that came late, so some are passed over nevertheless.
     async fn slot_of(
         &self,
         snapshot: &dyn Snapshot,

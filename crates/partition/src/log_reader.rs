@@ -158,7 +158,7 @@ impl LogReader {
         record: &LogRecord,
     ) -> Result<(), ReadFailure> {
         let trimmed = reclaimed_of(self.snapshot.as_ref(), &self.space, partition).await?;
-        // The position may be behind after a step whose outcome was unclear. All that goes lies below C*, though.
+        // The position may be behind after a step that came late. All that goes lies below C*, though.
         let below = self.head.compacted.is_some_and(|compacted| before(record) < compacted);
         if *gone.end() <= trimmed.trimmed_through.0 || (partition != PartitionId::SYSTEM && below) {
             return Ok(());

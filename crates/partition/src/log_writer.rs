@@ -163,15 +163,6 @@ impl LogWriter {
         (Slot(self.next.0 - 1), self.revision)
     }
 
-    /// Commits writes that need no slot and may be lost or done again; the next slot waits for them. `false` when they were not done for certain.
-    pub(crate) async fn housekeeping(&self, writes: Vec<Write>) -> bool {
-        let done = self.engine.commit(Batch { writes, class: BatchClass::Urgent }).await;
-        if let Err(error) = &done {
-            warn!(partition = self.partition.0, error = %error, "housekeeping was not done");
-        }
-        done.is_ok()
-    }
-
     /// Finds out what became of `batch`: reads its slot, and takes the slot with a filler if nobody has it, after
     /// which the batch can never appear. When it is there, the slot is still to be passed.
     async fn clear_up(&mut self, batch: u64, why: String) -> Result<(), AppendError> {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Failure, PlantedBug, is_planted};
-use engine::{Batch, BatchClass, CommitError, Scan, Write};
+use engine::{Batch, BatchClass, CommitError, Scan, Snapshot, Write};
 use layout::log::{Body, LogRecord, PartitionId, Slot};
 use layout::meta::Reclaimed;
 use model::Revision;
@@ -35,8 +35,8 @@ pub(crate) const RECLAIMING_AT_ONCE_MAX: usize = 16;
 pub(crate) const SLOTS_PER_STEP_MAX: usize = 256;
 /// And about this many bytes of them; a slot and the one behind it at least.
 pub(crate) const LOG_BYTES_PER_STEP_MAX: usize = 4 << 20;
-/// One look at how far another partition is reads this many slots at most.
-const SLOTS_PER_LOOK_MAX: usize = 16;
+/// One look at a log, of which as a rule the next slot decides, reads this many slots at most.
+pub(crate) const SLOTS_PER_LOOK_MAX: usize = 16;
 /// How long to wait after the engine refused a step.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -169,7 +169,9 @@ impl Reclaimer {
         if horizon < compacted && self.held_at == Some(horizon) {
             return Ok(Stepped::HeldUp);
         }
-        let (slots, has_more) = self.slots().await?;
+        let snapshot = self.shared.engine.snapshot().await?;
+        self.agree_with(reclaimed_of(snapshot.as_ref(), &self.shared.space, self.partition).await?).await?;
+        let (slots, has_more) = self.slots(snapshot).await?;
         let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
         let mut plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed);
         drop(slots);
@@ -197,6 +199,17 @@ impl Reclaimer {
             }
             false => Stepped::Done,
         })
+    }
+
+    /// Of the position that is `recorded` and the one that is known here, the later one counts. No slot fences the record: it is ahead
+    /// after a batch whose outcome was unclear, and behind after one that came late, as from a leader that has slept.
+    async fn agree_with(&mut self, recorded: Reclaimed) -> Result<(), ReadFailure> {
+        let known = self.reclaimed.changes_through;
+        if recorded.changes_through < known {
+            return self.commit(Part { deletes: Vec::new(), through: Some(known) }).await;
+        }
+        self.reclaimed = recorded;
+        Ok(())
     }
 
     async fn commit(&mut self, Part { deletes, through }: Part) -> Result<(), ReadFailure> {
@@ -254,11 +267,13 @@ impl Reclaimer {
     }
 
     /// The next slots, and whether there are more behind them.
-    async fn slots(&self) -> Result<(Vec<(Slot, LogRecord)>, bool), ReadFailure> {
+    async fn slots(
+        &self,
+        snapshot: Box<dyn Snapshot>,
+    ) -> Result<(Vec<(Slot, LogRecord)>, bool), ReadFailure> {
         let space = &self.shared.space;
         let span = space.log_span(self.partition, self.reclaimed.changes_through.next());
         let mut pages = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX).pages();
-        let snapshot = self.shared.engine.snapshot().await?;
         let mut slots = Vec::new();
         // A slot can be dealt with only together with the one behind it.
         while slots.len() < 2

@@ -6,7 +6,7 @@ use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::Scan;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use layout::log::{Epoch, PartitionId, Slot};
+use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use layout::object::meta_of;
 use model::{ChangeKind, Event, EventBatch, Key, KeyRange, Revision};
 use parking_lot::Mutex;
@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 use crate::error::ReadFailure;
 use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead};
 use crate::history::event_to_keep;
-use crate::reclaim::{LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
-use crate::records::reclaimed_of;
+use crate::reclaim::{LOG_BYTES_PER_STEP_MAX, SLOTS_PER_LOOK_MAX};
 use crate::state::Shared;
 
 /// What became of a batch that a replica was given.
@@ -187,7 +186,7 @@ impl Replica {
         };
         let read = |from| async move {
             let changes = self.shared.changes_after(from, position).await?;
-            self.check_no_stray(from).await?;
+            self.check_no_stray(from, position).await?;
             Ok::<_, ReadFailure>((from, changes))
         };
         let mut logs = stream::iter(behind.into_iter().map(read)).buffered(LOGS_AT_ONCE_MAX);
@@ -210,21 +209,26 @@ impl Replica {
 
     /// [`ReadFailure::Compacted`] when a slot behind this one was given up, and that does not show as a gap: one that slept over its
     /// takeover has left it in that place. The log goes on behind such a one at a lower epoch, as it never does else (invariant 12).
-    async fn check_no_stray(&self, (partition, slot): (PartitionId, Slot)) -> Result<(), ReadFailure> {
+    ///
+    /// As far as the changes `through` this revision go. The record of what is trimmed would say less far, but it can be behind.
+    async fn check_no_stray(
+        &self,
+        (partition, slot): (PartitionId, Slot),
+        through: Revision,
+    ) -> Result<(), ReadFailure> {
         let (space, snapshot) = (&self.shared.space, self.shared.engine.snapshot().await?);
-        let trimmed = reclaimed_of(snapshot.as_ref(), space, partition).await?.trimmed_through;
-        if trimmed <= slot {
-            return Ok(());
-        }
-        let span = space.log_key(partition, slot.next())..space.log_key(partition, trimmed.next().next());
-        let mut pages = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX).pages();
+        let span = space.log_span(partition, slot.next());
+        let mut pages = Scan::forward(span, SLOTS_PER_LOOK_MAX, LOG_BYTES_PER_STEP_MAX).pages();
         let mut highest = Epoch(0);
         while let Some(page) = pages.next(snapshot.as_ref()).await? {
             for (key, value) in page {
-                let epoch = space.decode_log(&key, &value)?.epoch;
+                let LogRecord { epoch, revision, body, .. } = space.decode_log(&key, &value)?;
                 if epoch < std::mem::replace(&mut highest, epoch) {
                     let compacted = self.shared.values.compacted_in(snapshot.as_ref()).await?;
                     return Err(ReadFailure::Compacted(compacted.unwrap_or(Revision::NONE)));
+                }
+                if revision > through && matches!(body, Body::Changes(_)) {
+                    return Ok(());
                 }
             }
         }

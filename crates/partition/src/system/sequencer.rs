@@ -51,6 +51,7 @@ struct Round {
     leases: HashMap<LeaseId, Option<LeaseRecord>>,
     compacted: Option<Revision>,
     alarms: BTreeMap<Alarm, bool>,
+    trim: Option<Trim>,
 }
 
 impl Round {
@@ -121,7 +122,7 @@ impl SystemSequencer {
 
     async fn commit(&mut self, commands: Vec<Command>, beat: bool) -> Result<(), Failure> {
         let round = self.evaluate(commands, beat);
-        match self.append(&round).await {
+        let (round, outcome) = match self.append(&round).await {
             Err(AppendError::NoSpace(reason)) if round.grants() => {
                 // The disk is full for new leases; what frees space must still get through.
                 let mut rest = Vec::new();
@@ -135,13 +136,14 @@ impl SystemSequencer {
                 }
                 let round = self.evaluate(rest, round.beat);
                 let outcome = self.append(&round).await;
-                self.settle(round, outcome)?;
+                (round, outcome)
             }
-            outcome => self.settle(round, outcome)?,
-        }
-        // After the answers, and not by who has lost the log: no slot fences it. The next record waits for it, also a heartbeat.
-        self.trim().await;
-        Ok(())
+            outcome => (round, outcome),
+        };
+        let is_taken = outcome.is_ok();
+        self.settle(round, outcome)?;
+        // After the answers. The next record waits for it, also a heartbeat.
+        if is_taken { self.trim().await } else { Ok(()) }
     }
 
     fn evaluate(&self, commands: Vec<Command>, beat: bool) -> Round {
@@ -236,19 +238,17 @@ impl SystemSequencer {
         Ok(())
     }
 
-    /// Lets old slots go. What the engine does not take is tried again after the next change.
-    async fn trim(&mut self) {
-        let Some(Trim { through, slots }) = self.trail.trim() else { return };
-        let system = PartitionId::SYSTEM;
-        let reclaimed = Reclaimed { changes_through: through, trimmed_through: through };
-        let mut writes = vec![Write::Put(
-            self.space.reclaimed_key(system),
-            self.space.encode_reclaimed(system, reclaimed),
-        )];
-        writes.extend(slots.into_iter().map(|slot| Write::Delete(self.space.log_key(system, slot))));
-        if self.log.housekeeping(writes).await {
-            self.trail.trimmed(through);
+    /// Lets old slots go, with a slot of its own: without that fence one who slept would set back how far the next leader has trimmed,
+    /// and the gap would look like damage. What the engine does not take is tried again after the next change.
+    async fn trim(&mut self) -> Result<(), Failure> {
+        let Some(trim @ Trim { through, .. }) = self.trail.trim() else { return Ok(()) };
+        let round = Round { beat: true, trim: Some(trim), ..Round::default() };
+        let outcome = self.append(&round).await;
+        match &outcome {
+            Ok(()) => self.trail.trimmed(through),
+            Err(error) => warn!(?error, "the system partition's log is not trimmed yet"),
         }
+        self.settle(round, outcome)
     }
 
     fn settle(&self, round: Round, outcome: Result<(), AppendError>) -> Result<(), Failure> {
@@ -276,7 +276,7 @@ impl SystemSequencer {
     }
 }
 
-/// The records of the tables that the changes touch: one for each key, as it is after all of them.
+/// The records of the tables that the changes touch: one for each key, as it is after all of them. And what is trimmed.
 fn writes_of(round: &Round, space: &KeySpace) -> Vec<Write> {
     let mut writes = Vec::new();
     for (&lease, record) in &round.leases {
@@ -285,6 +285,12 @@ fn writes_of(round: &Round, space: &KeySpace) -> Vec<Write> {
             Some(record) => Write::Put(key.clone(), space.encode_lease(&key, *record)),
             None => Write::Delete(key),
         });
+    }
+    if let Some(Trim { through, slots }) = &round.trim {
+        let (system, reclaimed) =
+            (PartitionId::SYSTEM, Reclaimed { changes_through: *through, trimmed_through: *through });
+        writes.push(Write::Put(space.reclaimed_key(system), space.encode_reclaimed(system, reclaimed)));
+        writes.extend(slots.iter().map(|slot| Write::Delete(space.log_key(system, *slot))));
     }
     if let Some(compacted) = round.compacted {
         writes.push(Write::Put(space.compacted_key(), space.encode_compacted(compacted)));

@@ -127,6 +127,41 @@ proptest! {
     }
 }
 
+async fn trimmed(machine: &Machine) -> Slot {
+    machine.engine_view().reclaimed(USER).await.trimmed_through
+}
+
+/// The next try finds only the slots that stay for ever.
+#[tokio::test]
+async fn a_step_whose_answer_is_lost_is_not_followed_by_one_that_says_less_is_trimmed() {
+    let machine = Machine::start(forgetful()).await;
+    write(&machine, &mut History::default(), &[(1, false); 10]).await;
+    machine.engine.script_commits([CommitFault::Pass, CommitFault::UndeterminedApplied]);
+    machine.compact(11).await;
+    assert_eq!(trimmed(&machine).await, Slot(11));
+}
+
+#[tokio::test]
+async fn how_far_a_log_is_trimmed_is_said_again_when_a_sleeper_has_set_it_back() {
+    let partitions = PartitionMap::split_at(&[key("m")]).unwrap();
+    let sleeper = Machine::start(Settings { partitions, ..forgetful() }).await;
+    for key in ["a", "a", "a", "a", "z", "z"] {
+        sleeper.put(key, "").await;
+    }
+    sleeper.engine.hold_next_commit().release();
+    let steps = [(); 2].map(|()| sleeper.engine.hold_next_commit());
+    sleeper.store.system.compact(Revision::new(3)).await.unwrap();
+    steps[1].reached().await;
+    let next = sleeper.rival().await.unwrap();
+    next.compact(6).await;
+    let by_the_next = trimmed(&next).await;
+    drop(steps);
+    settle().await;
+    assert!(trimmed(&next).await < by_the_next);
+    next.compact(7).await;
+    assert_eq!(trimmed(&next).await, by_the_next, "though nothing was written there");
+}
+
 #[tokio::test]
 async fn slots_go_with_their_changes_but_for_takeovers_and_the_slots_before_them() {
     let mut machine = Machine::start(forgetful()).await;

@@ -365,6 +365,8 @@ async fn who_has_loaded_is_not_misled_by_takeovers_in_the_places_of_slots_that_w
     let trimmed = space().log_key(LOWER, loaded.next());
     let takeover = LogRecord { body: Body::Takeover, epoch: Epoch::in_term(Epoch(9), 0).unwrap(), ..before };
     stray.insert(trimmed.clone(), space().encode_log(&trimmed, &takeover));
+    // And a leader that slept while it reclaimed.
+    stray.put(space().reclaimed_key(LOWER), space().encode_reclaimed(LOWER, Default::default()));
     machine.engine.commit(stray).await.unwrap();
     let caught_up = follower.store.replica().catch_up(Revision::new(3)).await;
     assert_eq!(caught_up, Err(ReadFailure::Compacted(Revision::new(4))));

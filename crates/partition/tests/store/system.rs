@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use engine::fault::CommitFault;
-use futures_util::future::join_all;
 use layout::log::{Body, PartitionId, Slot, SystemChange};
 use layout::system::{Alarm, LeaseRecord};
 use model::{LeaseId, LeaseTtl, Revision};
 use parking_lot::Mutex;
 use partition::{SystemFailure, SystemFollower, TxnFailure};
 
-use crate::common::{Machine, delete, put, retentive};
+use crate::common::{Machine, delete, put, retentive, settle};
 
 fn ttl(secs: i64) -> LeaseTtl {
     LeaseTtl::clamped(secs, 1).unwrap()
@@ -151,39 +150,44 @@ async fn old_slots_go_but_takeovers_and_the_slots_before_them_stay() {
     assert_eq!(machine.store.system.leases().len(), 3 * 697);
 }
 
-#[tokio::test]
-async fn trimming_that_the_engine_refused_is_done_later() {
+/// One whose log is long enough to be trimmed, which the engine has refused each time.
+async fn untrimmed() -> Machine {
     let machine = Machine::start(retentive()).await;
-    let system = &machine.store.system;
-    join_all((1..1200).map(|number| system.grant(LeaseId(number), ttl(9)))).await;
-    for number in 2000..3500 {
-        if number % 5 == 0 {
-            machine.engine.script_commits([CommitFault::Pass, CommitFault::Refused]);
-        }
-        system.grant(LeaseId(number), ttl(9)).await.unwrap();
+    for number in 1..1400 {
+        machine.engine.script_commits([CommitFault::Pass, CommitFault::NoSpace]);
+        machine.store.system.grant(LeaseId(number), ttl(9)).await.unwrap();
+        machine.engine.heal();
     }
-    let slots = machine.slots(PartitionId::SYSTEM).await;
-    assert!(slots.len() < 1300, "{} slots", slots.len());
+    assert_eq!(trimmed(&machine).await, Slot(0));
+    machine
+}
+
+async fn trimmed(machine: &Machine) -> Slot {
+    settle().await;
+    machine.engine_view().reclaimed(PartitionId::SYSTEM).await.trimmed_through
 }
 
 #[tokio::test]
-async fn a_leader_that_finds_itself_replaced_does_not_set_back_how_far_the_log_is_trimmed() {
-    let first = Machine::start(retentive()).await;
-    for number in 1..1400 {
-        first.engine.script_commits([CommitFault::Pass, CommitFault::Refused]);
-        first.store.system.grant(LeaseId(number), ttl(9)).await.unwrap();
-        first.engine.heal();
-    }
-    let trimmed = async || first.engine_view().reclaimed(PartitionId::SYSTEM).await.trimmed_through;
-    assert_eq!(trimmed().await, Slot(0));
-    let next = first.rival().await.unwrap();
-    for number in 2000..2600 {
+async fn trimming_that_the_engine_refused_is_done_later() {
+    let machine = untrimmed().await;
+    machine.store.system.grant(LeaseId(2000), ttl(9)).await.unwrap();
+    assert_eq!(trimmed(&machine).await, Slot(256));
+}
+
+#[tokio::test]
+async fn a_leader_that_sleeps_within_a_trim_does_not_set_back_how_far_the_next_one_has_got() {
+    let sleeper = untrimmed().await;
+    sleeper.engine.hold_next_commit().release();
+    let trim = sleeper.engine.hold_next_commit();
+    sleeper.store.system.grant(LeaseId(3000), ttl(9)).await.unwrap();
+    trim.reached().await;
+    let next = sleeper.rival().await.unwrap();
+    for number in 2000..2300 {
         next.store.system.grant(LeaseId(number), ttl(9)).await.unwrap();
     }
-    let by_the_next = trimmed().await;
-    first.store.system.grant(LeaseId(3000), ttl(9)).await.unwrap_err();
-    crate::common::settle().await;
-    assert_eq!(trimmed().await, by_the_next);
+    assert_eq!(trimmed(&next).await, Slot(512));
+    trim.release();
+    assert_eq!(trimmed(&next).await, Slot(512));
 }
 
 /// Also what was let in by a server that did not lead yet, and did not know of the alarm.
