@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::limits::{READ_TIME_MAX, REQUEST_TIME_MAX};
+use crate::limits::{CLIENT_AGE_MAX, READ_TIME_MAX, REQUEST_TIME_MAX};
 use crate::pd::Pd;
 use crate::retry::Tries;
 
@@ -32,10 +32,11 @@ struct Renewing {
     _task: JoinSet<()>,
 }
 
-#[derive(Clone)]
 struct Made {
     client: TransactionClient,
     at: Duration,
+    /// The [`certificates`], read before it read them.
+    certificates: Vec<u8>,
 }
 
 impl Client {
@@ -66,6 +67,18 @@ impl Client {
         if timeout(READ_TIME_MAX, over.changed()).await.is_err() {
             warn!("still connecting with TiKV: PD has no leader that answers");
         }
+    }
+
+    /// Connects anew before anything fails, if the certificates were renewed or this one is old: else its next new connection, weeks later
+    /// and just when PD or a store changes, would be tried in vain for seconds. After an error everything stays as it is.
+    pub(crate) async fn refresh(&self, config: &Config) -> Result<(), String> {
+        let (now, certificates) = (config.clock.now(), certificates(config));
+        let is_fresh = |made: &Made| made.certificates == certificates && now < made.at + CLIENT_AGE_MAX;
+        if !is_fresh(&self.now.read()) {
+            let made = make(config, &self.pd).await?;
+            *self.now.write() = made;
+        }
+        Ok(())
     }
 
     /// When that was begun which requests go through.
@@ -109,8 +122,14 @@ async fn make_in_time(config: &Config, pd: &Pd) -> Result<Made, String> {
 }
 
 async fn make(config: &Config, pd: &Pd) -> Result<Made, String> {
-    let at = config.clock.now();
-    Ok(Made { client: with_request_time(config, pd, REQUEST_TIME_MAX).await?, at })
+    let (at, certificates) = (config.clock.now(), certificates(config));
+    Ok(Made { client: with_request_time(config, pd, REQUEST_TIME_MAX).await?, at, certificates })
+}
+
+/// What a client keeps of the files for TLS, as far as they can be read.
+fn certificates(config: &Config) -> Vec<u8> {
+    let files = config.tls.iter().flat_map(|tls| [&tls.ca_file, &tls.cert_file]);
+    files.flat_map(|file| std::fs::read(file).unwrap_or_default()).collect()
 }
 
 /// A new client, each of whose requests may take so long.

@@ -6,12 +6,15 @@ use base::{Clock, SystemClock};
 use thiserror::Error;
 
 use crate::limits::{GC_LIFETIME_MIN, MESSAGE_BYTES_MAX};
+use crate::pd::PdMembers;
 
 /// What opening the engine needs to know.
 #[derive(Clone)]
 pub struct Config {
     /// The members of PD, each as `host:port`, at least one.
     pub pd_endpoints: Vec<String>,
+    /// Who is asked when none of those answers.
+    pub pd_members: PdMembers,
     /// The files for TLS to PD and TiKV; without them everything is sent in the clear.
     pub tls: Option<Tls>,
     /// For how long old versions are kept. A snapshot can be read for half of it.
@@ -84,6 +87,7 @@ impl Config {
     pub fn new(pd_endpoints: Vec<String>) -> Config {
         Config {
             pd_endpoints,
+            pd_members: PdMembers::default(),
             tls: None,
             gc_lifetime: Duration::from_secs(600),
             collecting: Collecting::Here,

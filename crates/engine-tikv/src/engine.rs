@@ -32,7 +32,7 @@ use crate::standstill::{OnStandstill, Watch};
 ///   keeps to its prefix.
 pub struct TikvEngine {
     shared: Arc<Shared>,
-    /// What watches PD's clock, and ends with this.
+    /// What watches the cluster, and ends with this.
     watching: JoinSet<()>,
 }
 
@@ -71,6 +71,12 @@ impl TikvEngine {
     /// leases and locks end by that clock alone.
     pub fn watch_clock(mut self, remedy: OnStandstill) -> TikvEngine {
         self.watching.spawn(Watch::new(self.shared.clone(), remedy).run());
+        self
+    }
+
+    /// Follows the members of PD and renewed certificates from now on, each within 10 s.
+    pub fn keep_up(mut self) -> TikvEngine {
+        self.watching.spawn(crate::upkeep::run(self.shared.clone()));
         self
     }
 

@@ -42,8 +42,10 @@ mod tests;
 mod together;
 mod transaction;
 mod unreached;
+mod upkeep;
 
 pub use config::{Collecting, Config, ConfigError, Tls, service_of};
 pub use engine::{ConnectError, TikvEngine};
 pub use gc::Collected;
+pub use pd::PdMembers;
 pub use standstill::OnStandstill;

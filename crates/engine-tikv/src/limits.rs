@@ -88,6 +88,8 @@ pub(crate) const UNREACHED_KEYS_MAX: usize = 256;
 
 /// URLs of members of PD that are remembered. It has three or five.
 pub(crate) const PD_MEMBERS_MAX: usize = 16;
+/// A server uses one client of `tikv-client` for so long. That keeps routes and connections for ever, also of stores that were removed.
+pub(crate) const CLIENT_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// Locks that one scan for them brings back.
 pub(crate) const LOCKS_PER_SCAN: u32 = 1024;

@@ -3,6 +3,7 @@
 
 mod api;
 mod codec;
+mod members;
 mod messages;
 mod signpost;
 
@@ -25,6 +26,8 @@ use tonic::transport::Channel;
 use tracing::warn;
 
 use self::codec::{decode_key, encode_before, encode_key};
+use self::members::Members;
+pub use self::members::PdMembers;
 use self::messages::{
     GetGcSafePointRequest, GetGcSafePointResponse, GetMembersRequest, GetMembersResponse, GetRegionRequest,
     GetRegionResponse, GetStoreRequest, GetStoreResponse, Region, RequestHeader, ResponseHeader,
@@ -33,7 +36,7 @@ use self::messages::{
 };
 pub(crate) use self::messages::{Peer, RegionEpoch};
 use crate::config::{Config, ConfigError, Tls};
-use crate::limits::{CONNECT_TIME_MAX, PD_MEMBERS_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX};
+use crate::limits::{CONNECT_TIME_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX};
 
 /// Above every key, and every border of a region, that a cluster really has.
 pub(crate) const HIGHEST_KEY: [u8; 64] = [0xff; 64];
@@ -46,8 +49,7 @@ pub(crate) struct PdError(pub(crate) String);
 /// A client of PD's leader. It finds the leader anew after every failure.
 pub(crate) struct Pd {
     endpoints: Vec<String>,
-    /// Those of the last answer: they may be replaced, one after the other.
-    members: parking_lot::Mutex<Vec<String>>,
+    members: PdMembers,
     tls: Option<Tls>,
     leader: Mutex<Option<Leader>>,
     /// That of the first answer. Another cluster may come to be where this one was.
@@ -138,7 +140,7 @@ impl Pd {
         security(&config.tls).map_err(ConfigError::Tls)?;
         Ok(Pd {
             endpoints: config.pd_endpoints.clone(),
-            members: parking_lot::Mutex::default(),
+            members: config.pd_members.clone(),
             tls: config.tls.clone(),
             leader: Mutex::new(None),
             cluster_id: OnceLock::new(),
@@ -157,6 +159,16 @@ impl Pd {
             Some((other, _)) => Err(ConfigError::SeveralClusters(first.clone(), other.clone())),
             None => Ok(()),
         }
+    }
+
+    /// Notes who the members are now.
+    pub(crate) async fn refresh_members(&self) -> Result<(), PdError> {
+        let members = Members::from(self.ask(|header| GetMembersRequest { header }).await?);
+        // PD answers this call whichever cluster it is meant for.
+        if self.cluster_id.get() == Some(&members.cluster_id) {
+            self.members.set(members);
+        }
+        Ok(())
     }
 
     /// A new client of the cluster, if PD has a leader that answers now.
@@ -317,24 +329,26 @@ impl Pd {
 
     async fn find_leader(&self) -> Result<Leader, PdError> {
         let security = security(&self.tls).map_err(PdError)?;
-        let failure = match self.leader_among(&self.endpoints, &security).await {
+        let failure = match self.leader_among(&self.endpoints, None, &security).await {
             Ok(leader) => return Ok(leader),
             Err(failure) => failure,
         };
         let is_named = |url: &String| self.endpoints.iter().any(|named| address_in(named) == address_in(url));
-        let others: Vec<String> = self.members.lock().iter().filter(|url| !is_named(url)).cloned().collect();
-        let leader = self.leader_among(&others, &security).await.map_err(|_| failure)?;
+        let Members { cluster_id, urls: mut others } = self.members.get();
+        others.retain(|url| !is_named(url));
+        let leader = self.leader_among(&others, Some(cluster_id), &security).await.map_err(|_| failure)?;
         warn!(
-            members = self.members.lock().join(","),
+            members = self.members.get().urls.join(","),
             "another member of PD has named its leader, and none of --pd-endpoints: if they are gone, name these for the next start"
         );
         Ok(leader)
     }
 
-    /// Asks all at once: one that hangs costs no time.
+    /// Asks all at once: one that hangs costs no time. They have to be `of_cluster`, where that is known.
     async fn leader_among(
         &self,
         endpoints: &[String],
+        of_cluster: Option<u64>,
         security: &SecurityManager,
     ) -> Result<Leader, PdError> {
         let mut asked = FuturesUnordered::new();
@@ -345,12 +359,13 @@ impl Pd {
         while let Some((endpoint, answer)) = asked.next().await {
             match answer {
                 Ok((leader, _))
-                    if *self.cluster_id.get_or_init(|| leader.cluster_id) != leader.cluster_id =>
+                    if of_cluster.is_some_and(|id| id != leader.cluster_id)
+                        || *self.cluster_id.get_or_init(|| leader.cluster_id) != leader.cluster_id =>
                 {
                     reasons.push(format!("{endpoint}: it belongs to another cluster than before"));
                 }
                 Ok((leader, members)) => {
-                    *self.members.lock() = members;
+                    self.members.set(members);
                     return Ok(leader);
                 }
                 Err(PdError(reason)) => reasons.push(format!("{endpoint}: {reason}")),
@@ -391,16 +406,15 @@ async fn members_from(endpoint: &str, security: &SecurityManager) -> Result<GetM
     send(connect(endpoint, security).await?, GetMembersRequest::default()).await
 }
 
-/// Asks one member who leads, and connects to that one. Also answers the URLs of all members.
-async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<(Leader, Vec<String>), PdError> {
-    let members = members_from(endpoint, security).await?;
-    let cluster_id = members.header.map_or(0, |header| header.cluster_id);
-    let leader = members.leader.ok_or_else(|| PdError("it knows of no leader".to_owned()))?;
-    let urls = members.members.into_iter().flat_map(|member| member.client_urls).take(PD_MEMBERS_MAX);
+/// Asks one member who leads, and connects to that one. Also answers all members.
+async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<(Leader, Members), PdError> {
+    let mut answer = members_from(endpoint, security).await?;
+    let leader = answer.leader.take().ok_or_else(|| PdError("it knows of no leader".to_owned()))?;
+    let members @ Members { cluster_id, .. } = Members::from(answer);
     let mut reason = "the leader has no address".to_owned();
     for url in &leader.client_urls {
         match connect_with_leader(url, security).await {
-            Ok(channel) => return Ok((Leader { url: url.clone(), channel, cluster_id }, urls.collect())),
+            Ok(channel) => return Ok((Leader { url: url.clone(), channel, cluster_id }, members)),
             Err(error) => reason = format!("{url}: {error}"),
         }
     }

@@ -19,5 +19,6 @@ mod pressure;
 mod reads;
 mod standstill;
 mod tls;
+mod upkeep;
 mod waking;
 mod without;

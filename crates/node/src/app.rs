@@ -42,6 +42,9 @@ pub(crate) struct Past {
     pub(crate) started_at: Duration,
     /// As they could be used last: a server that runs goes on over a mistake in their files too.
     pub(crate) credentials: Option<Credentials>,
+    /// Those of `--pd-endpoints` may all be gone by now.
+    #[cfg(feature = "tikv")]
+    pub(crate) pd_members: engine_tikv::PdMembers,
 }
 
 /// What a server takes from the world outside and a test brings itself.
@@ -131,7 +134,7 @@ impl App {
         (config, world): (&Config, World),
         past: Past,
     ) -> Result<App, StartError> {
-        let credentials = match past.credentials {
+        let credentials = match past.credentials.clone() {
             Some(credentials) => credentials.follow_again(&world.clock, supervisor).await,
             None => Credentials::open(config, &world.clock, supervisor).await?,
         };
@@ -140,7 +143,7 @@ impl App {
         warn_of_the_clear(config);
         let mut registry = Registry::default();
         let metrics = Metrics::new(&mut registry);
-        let engine = open_engine(config, &world, &metrics, &listeners).await?;
+        let engine = open_engine(config, (&world, &past), &metrics, &listeners).await?;
         let engine = metrics.measured(engine, world.clock.clone());
         let advertised = advertised(&config.advertise_client_urls, urls(&listeners, Serves::Everything));
         let peer_urls = advertised_to_peers(config, &listeners);

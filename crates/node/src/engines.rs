@@ -10,7 +10,7 @@ use server::{Metrics, while_waiting};
 use thiserror::Error;
 use tokio::sync::watch;
 
-use crate::app::World;
+use crate::app::{Past, World};
 use crate::config::{Config, EngineKind};
 use crate::data_dir;
 use crate::listen::{Listening, open_to_clients};
@@ -85,16 +85,16 @@ pub enum EngineError {
 /// Opens the engine that the configuration names.
 pub(crate) async fn open_engine(
     config: &Config,
-    world: &World,
+    (world, past): (&World, &Past),
     metrics: &Metrics,
     listeners: &[Listening],
 ) -> Result<Arc<dyn Engine>, EngineError> {
     match config.engine {
         #[cfg(feature = "tikv")]
-        EngineKind::Tikv => Ok(tikv::open(config, world, listeners).await?),
+        EngineKind::Tikv => Ok(tikv::open(config, world, &past.pd_members, listeners).await?),
         #[cfg(not(feature = "tikv"))]
         EngineKind::Tikv => {
-            let _ = listeners;
+            let _ = past;
             Err(EngineError::NotBuilt)
         }
         EngineKind::Memory => Ok(Arc::new(MemoryEngine::new())),

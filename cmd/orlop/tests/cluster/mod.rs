@@ -101,7 +101,12 @@ impl Cluster {
 
     /// The same cluster and keys under other addresses, at which `/cut` takes a store away.
     pub fn second_entrance(&self) -> Cluster {
-        Cluster { pd: self.admin("/second"), admin: None, prefix: self.prefix.clone(), _server: None }
+        self.reached_at(self.admin("/second"))
+    }
+
+    /// The same cluster and keys, for who is told this address of PD.
+    pub fn reached_at(&self, pd: String) -> Cluster {
+        Cluster { pd, admin: None, prefix: self.prefix.clone(), _server: None }
     }
 
     /// Asks for a fault; `tikv-server -explain` lists them.

@@ -104,3 +104,19 @@ async fn a_store_on_a_full_tikv_is_still_read() {
         pause().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_comes_back_though_the_members_of_pd_that_it_was_started_with_are_gone() {
+    let cluster = Cluster::with_faults();
+    let retired = proxy::Proxy::start(cluster.endpoints().replace("--pd-endpoints=", "")).await;
+    let [mut sleeper, other] = members(&cluster.reached_at(retired.address.clone()), ["a", "b"]).await;
+    retired.close();
+    sleeper.program.signal(Signal::STOP);
+    while !other.leads().await {
+        pause().await;
+    }
+    sleeper.program.signal(Signal::CONT);
+    sleeper.program.log_line("comes back");
+    sleeper.program.log_line("store loaded");
+    sleeper.ready().await;
+}

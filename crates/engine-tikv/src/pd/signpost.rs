@@ -116,7 +116,7 @@ impl Service<http::Request<Body>> for Signpost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pd::Pd;
+    use crate::pd::{Members, Pd};
     use crate::{Config, ConfigError, ConnectError, TikvEngine};
 
     /// The address of a member of this cluster, and what answers there.
@@ -159,13 +159,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn another_cluster_where_an_engine_before_has_known_a_member_is_not_taken_for_that() {
+        let (stranger, serves) = member_of(2, &[]).await;
+        let config = Config::new(vec!["127.0.0.1:1".to_owned()]);
+        config.pd_members.set(Members { cluster_id: 1, urls: vec![stranger] });
+        let pd = Pd::new(&config).unwrap();
+        tokio::select! {
+            found = pd.find_leader() => assert!(found.is_err()),
+            _ = serves => unreachable!("it answers for ever"),
+        }
+    }
+
+    #[tokio::test]
     async fn a_member_that_names_who_led_before_is_not_believed() {
         let (leader, leads) = member_of(1, &[]).await;
         let (former, follows) = member_led_by(Some(&leader), 1, &[]).await;
         let (cut_off, lags) = member_led_by(Some(&former), 1, &[]).await;
         let pd = Pd::new(&Config::new(vec![cut_off])).unwrap();
         // Asked only when that one has failed: so it has answered first.
-        pd.members.lock().push(former);
+        pd.members.set(Members { cluster_id: 1, urls: vec![former] });
         tokio::select! {
             found = pd.find_leader() => assert_eq!(found.unwrap().url, format!("http://{leader}")),
             _ = async { tokio::join!(leads, follows, lags) } => unreachable!("they answer for ever"),

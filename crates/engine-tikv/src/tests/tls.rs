@@ -7,7 +7,7 @@ use engine::{Engine, KeySpan};
 use super::cluster::{Cluster, batch_of, values};
 use crate::{Config, ConfigError, ConnectError, TikvEngine, Tls};
 
-fn files(dir: &Path) -> Tls {
+pub(super) fn files(dir: &Path) -> Tls {
     Tls { ca_file: dir.join("ca.pem"), cert_file: dir.join("cert.pem"), key_file: dir.join("key.pem") }
 }
 
@@ -28,7 +28,6 @@ async fn everything_goes_over_tls_when_there_are_files_for_it() {
     assert_eq!(cluster.calls("ResetTS").await, 1);
 }
 
-/// Renewed files are used by the next connection, by ours to PD as by those of `tikv-client`.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_read_for_each_connection_to_pd() {
     let dir = tempfile::tempdir().unwrap();

@@ -417,7 +417,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "",
         family: Family::Own,
         summary: "The certificate that PD and TiKV are shown, PEM",
-        detail: "Files that were renewed count for new connections.",
+        detail: "Files that were renewed count for new connections, after some 10 s at the latest.",
         set: |config, value| values::file(value).map(|file| config.tikv.cert_file = file),
     },
     Setting {
@@ -426,7 +426,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "",
         family: Family::Own,
         summary: "The private key of that certificate, PEM",
-        detail: "Files that were renewed count for new connections.",
+        detail: "Files that were renewed count for new connections, after some 10 s at the latest.",
         set: |config, value| values::file(value).map(|file| config.tikv.key_file = file),
     },
     Setting {

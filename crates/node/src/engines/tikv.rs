@@ -25,14 +25,15 @@ const OFF_BY: Duration = Duration::from_secs(10);
 pub(super) async fn open(
     config: &Config,
     world: &World,
+    known: &engine_tikv::PdMembers,
     listeners: &[Listening],
 ) -> Result<Arc<dyn Engine>, ConfigError> {
-    let settings = settings(config, world);
+    let settings = engine_tikv::Config { pd_members: known.clone(), ..settings(config, world) };
     let doors = open_to_clients(listeners);
     let connecting = connect(settings, &*world.clock);
     let engine = while_waiting(&doors, "TiKV's PD does not answer", connecting).await?;
     let remedy = if config.tikv.advances_clock { OnStandstill::Advance } else { OnStandstill::Wait };
-    Ok(Arc::new(engine.watch_clock(remedy)))
+    Ok(Arc::new(engine.watch_clock(remedy).keep_up()))
 }
 
 /// Tells the cluster regularly what it can forget, from when this process leads the store: one process does.

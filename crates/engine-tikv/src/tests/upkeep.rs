@@ -1,0 +1,56 @@
+//! What changes around an engine that runs for long.
+
+use std::sync::Arc;
+
+use base::ManualClock;
+use engine::Engine;
+
+use super::cluster::{Cluster, batch_of};
+use super::tls::files;
+use crate::Config;
+use crate::limits::CLIENT_AGE_MAX;
+use crate::upkeep::look;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_member_of_pd_is_heard_of_though_nothing_has_failed() {
+    let cluster = Cluster::with_faults();
+    let (engine, new) = (cluster.connect().await, "http://127.0.0.1:1".to_owned());
+    cluster.admin(&format!("/member?url={new}")).await;
+    look(engine.shared()).await;
+    assert!(engine.shared().config.pd_members.get().urls.contains(&new));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewed_certificate_is_taken_up_before_it_is_needed_and_one_that_is_half_written_is_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, tls) = (Cluster::with_tls(dir.path()), files(dir.path()));
+    let engine = cluster.connect_with(Config { tls: Some(tls.clone()), ..cluster.config() }).await;
+    let first = std::fs::read_to_string(&tls.cert_file).unwrap();
+    let renewed = format!("{first}\n");
+    for (certificate, is_taken_up) in
+        [(&*first, false), (&first[..100], false), (&renewed, true), (&renewed, false)]
+    {
+        let before = engine.shared().client.made_at();
+        std::fs::write(&tls.cert_file, certificate).unwrap();
+        look(engine.shared()).await;
+        assert_eq!(engine.shared().client.made_at() > before, is_taken_up, "{certificate}");
+        engine.time().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_clients_are_replaced_and_leave_no_task_behind() {
+    let (cluster, clock) = (Cluster::start(), ManualClock::default());
+    let slot = cluster.key("slot");
+    assert_eq!(cluster.connect().await.commit(batch_of(&slot, &[])).await, Ok(()));
+    let engine = cluster.connect_with(Config { clock: Arc::new(clock.clone()), ..cluster.config() }).await;
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    let at_first = tasks();
+    for round in 1..=50 {
+        clock.advance(CLIENT_AGE_MAX);
+        look(engine.shared()).await;
+        assert_eq!(engine.shared().client.made_at(), CLIENT_AGE_MAX * round);
+        assert_eq!(engine.snapshot().await.unwrap().get(&slot).await, Ok(Some("slot".into())));
+    }
+    assert!(tasks() < at_first + 50, "{} tasks, and {at_first} at first", tasks());
+}
