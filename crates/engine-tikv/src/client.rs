@@ -14,8 +14,10 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::config::Config;
+use crate::error::text;
 use crate::limits::{CLIENT_AGE_MAX, READ_TIME_MAX, REQUEST_TIME_MAX};
 use crate::pd::Pd;
+use crate::read::view;
 use crate::retry::Tries;
 
 /// See the module.
@@ -76,6 +78,15 @@ impl Client {
         let is_fresh = |made: &Made| made.certificates == certificates && now < made.at + CLIENT_AGE_MAX;
         if !is_fresh(&self.now.read()) {
             let made = make(config, &self.pd).await?;
+            // Stores may refuse a certificate that PD takes, while the old connections with them work.
+            let read = async {
+                let now = made.client.current_timestamp().await?;
+                view(&made.client, &now).get(config.service.clone()).await
+            };
+            timeout(READ_TIME_MAX, read)
+                .await
+                .map_err(|_| "no store has answered in time")?
+                .map_err(|error| text(&error))?;
             *self.now.write() = made;
         }
         Ok(())

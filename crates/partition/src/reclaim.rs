@@ -170,7 +170,11 @@ impl Reclaimer {
             return Ok(Stepped::HeldUp);
         }
         let snapshot = self.shared.engine.snapshot().await?;
-        self.agree_with(reclaimed_of(snapshot.as_ref(), &self.shared.space, self.partition).await?).await?;
+        match reclaimed_of(snapshot.as_ref(), &self.shared.space, self.partition).await {
+            // The next leader could not begin with it.
+            Err(ReadFailure::Corrupt(error)) => warn!(error, "a record is damaged, until the next slots go"),
+            recorded => self.agree_with(recorded?).await?,
+        }
         let (slots, has_more) = self.slots(snapshot).await?;
         let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
         let mut plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed);

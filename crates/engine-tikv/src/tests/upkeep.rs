@@ -54,3 +54,13 @@ async fn old_clients_are_replaced_and_leave_no_task_behind() {
     }
     assert!(tasks() < at_first + 50, "{} tasks, and {at_first} at first", tasks());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_stores_do_not_answer_replaces_none() {
+    let (cluster, clock) = (Cluster::with_faults(), ManualClock::default());
+    let engine = cluster.connect_with(Config { clock: Arc::new(clock.clone()), ..cluster.config() }).await;
+    cluster.admin("/inject?method=KvGet&kind=refuse&count=1000").await;
+    clock.advance(CLIENT_AGE_MAX);
+    look(engine.shared()).await;
+    assert!(engine.shared().client.made_at().is_zero());
+}

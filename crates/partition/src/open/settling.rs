@@ -64,18 +64,21 @@ impl Opening {
         if let Some(read) = before(clock, clock.now() + patience, &mut read).await {
             return read;
         }
-        let settle = async {
-            match self.may_be_replaced().await {
-                true => Ok(()),
-                false => self.patiently(|| self.settle_inheritance()).await,
-            }
-        };
+        let settle = self.patiently(|| self.unless_replaced(self.settle_inheritance()));
         Ok(tokio::try_join!(read, settle)?.0)
     }
 
-    /// Then a lock that is in the way is waited for: it may be of the next leader's takeover, of many logs.
-    pub(crate) async fn may_be_replaced(&self) -> bool {
-        self.leadership.confirm().await == Err(NotConfirmed::Lapsed)
+    /// Does `settle`, unless this process may have been replaced. Then a lock that is in the way is waited for: it may be of the next
+    /// leader's takeover, of many logs.
+    pub(crate) async fn unless_replaced(
+        &self,
+        settle: impl Future<Output = Result<(), ReadFailure>>,
+    ) -> Result<(), ReadFailure> {
+        match self.leadership.confirm().await {
+            Ok(()) => settle.await,
+            Err(NotConfirmed::Lapsed) => Ok(()),
+            Err(unknown) => Err(unknown.into()),
+        }
     }
 
     /// As [`Opening::settle`], in what clients have written to `range`, for `time_max` at most. What is left holds up who meets it

@@ -228,7 +228,8 @@ impl SystemSequencer {
         let appended = self.log.append(self.revision(), body, class, writes).await;
         // Also of one that was refused: an owner that is refused as slowly is not to blame.
         self.leadership.note_record(self.log.now().saturating_sub(since));
-        if let Err(AppendError::NoSpace(reason)) = &appended {
+        // A trim writes to other regions too, and says nothing of whether there is space for heartbeats.
+        if let (Err(AppendError::NoSpace(reason)), None) = (&appended, &round.trim) {
             self.leadership.note_no_space(self.log.end().0, reason);
         }
         let slot = appended?;

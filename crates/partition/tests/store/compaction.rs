@@ -163,6 +163,17 @@ async fn how_far_a_log_is_trimmed_is_said_again_when_a_sleeper_has_set_it_back()
 }
 
 #[tokio::test]
+async fn a_damaged_record_of_how_far_a_log_is_trimmed_is_written_anew() {
+    let machine = Machine::start(forgetful()).await;
+    write(&machine, &mut History::default(), &[(1, false); 10]).await;
+    let mut damage = Batch::new();
+    damage.put(space().reclaimed_key(USER), "garbage");
+    machine.engine.commit(damage).await.unwrap();
+    machine.compact(11).await;
+    assert_eq!(trimmed(&machine).await, Slot(11));
+}
+
+#[tokio::test]
 async fn slots_go_with_their_changes_but_for_takeovers_and_the_slots_before_them() {
     let mut machine = Machine::start(forgetful()).await;
     let mut history = History::default();

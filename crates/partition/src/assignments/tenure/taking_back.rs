@@ -105,9 +105,9 @@ impl TakingBack<'_> {
         may_be_locked: bool,
     ) -> Result<(Taken, Vec<Arc<Event>>), OpenFailure> {
         let (opening, partition) = (&self.office.opening, self.partition);
-        if may_be_locked && !opening.may_be_replaced().await {
+        if may_be_locked {
             // What an owner that died has left on the next slot would be waited for.
-            opening.settle_log(partition).await?;
+            opening.unless_replaced(opening.settle_log(partition)).await?;
         }
         let taken = opening.take_over(partition, open.slot, epoch).await?;
         // Revisions are all that it could have written with.
