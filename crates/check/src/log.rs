@@ -92,12 +92,19 @@ pub(crate) struct Last {
     doubt: Option<Doubt>,
 }
 
-/// Of a takeover among trimmed slots, which may be a stray: one that slept over it has left it where a slot was given up. Only the next
-/// slot tells, as behind a stray the log goes on in the epoch before (invariant 12).
+impl Last {
+    /// Whether only a later slot tells if this one is in order.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.doubt.is_some()
+    }
+}
+
+/// Of one or several takeovers in a row among trimmed slots, of which the last ones may be strays: who slept over one has left it where
+/// a slot was given up. Only the next other slot tells, as behind strays the log goes on in the epoch before (invariant 12).
 #[derive(Clone, Copy, Debug)]
 struct Doubt {
     before: (Epoch, Incarnation),
-    /// The first slot that is missing before it unless it is one, and its own.
+    /// The first slot that is missing unless there are strays, and the next one that is there.
     gap: Option<(Slot, Slot)>,
 }
 
@@ -152,6 +159,7 @@ impl Checking<'_> {
             }
             last = Some(read);
         }
+        self.no_stray(partition, last);
         let newest = last.map_or(Revision::NONE, |last| last.revision);
         self.report.revision = self.report.revision.max(newest);
         if last.is_none() {
@@ -183,7 +191,11 @@ impl Checking<'_> {
             return Err(after_damage(self.space, key, last));
         };
         let reclaimed = positions.reclaimed.get(&partition).copied().unwrap_or_default();
-        let gap_is_explained = positions.compacted.is_some_and(|compacted| before(&record) < compacted);
+        // The record of what is trimmed may be behind, but all that goes is compacted. Of several logs each has only some of the
+        // revisions, so that a gap may end anywhere behind the last slot: only the sum tells whether changes are lost there.
+        let gap_ends =
+            last.filter(|_| positions.map.count() > 1).map_or(before(&record), |last| last.revision);
+        let gap_is_explained = Some(gap_ends) < positions.compacted;
         let read = self.follows(partition, (slot, &record), last, (reclaimed, gap_is_explained));
         self.user_body((&positions.map, partition), key, &record, last);
         Ok((read, record))
@@ -211,7 +223,10 @@ impl Checking<'_> {
         last: Option<Last>,
         (reclaimed, gap_is_explained): (Reclaimed, bool),
     ) -> Last {
-        let last = last.map(|last| self.without_doubt(partition, last, record));
+        let may_be_stray =
+            record.body == Body::Takeover && (slot <= reclaimed.trimmed_through || gap_is_explained);
+        let last =
+            last.map(|last| if may_be_stray { last } else { self.without_doubt(partition, last, record) });
         let key = self.space.log_key(partition, slot);
         let order = |text: String| Finding::new(Problem::Order, text).at(record.revision).record(&key);
         let expected = last.map_or(Slot(1), |last| last.slot.next());
@@ -219,8 +234,10 @@ impl Checking<'_> {
         let stays = last.is_none_or(|last| last.is_whole && last.epoch < record.epoch);
         let trimmed = slot.0 <= reclaimed.trimmed_through.0.saturating_add(1) || gap_is_explained;
         let gap = (slot > expected && (stays || !trimmed)).then_some((expected, slot));
-        let may_be_stray = record.body == Body::Takeover && slot <= reclaimed.trimmed_through;
-        let doubt = last.filter(|_| may_be_stray).map(|last| Doubt { before: (last.epoch, last.owner), gap });
+        let doubt = last.filter(|_| may_be_stray).map(|last| match last.doubt {
+            Some(earlier) => Doubt { gap: earlier.gap.or(gap), ..earlier },
+            None => Doubt { before: (last.epoch, last.owner), gap },
+        });
         let (epoch, owner, revision) = (record.epoch, record.owner, record.revision);
         let read = Last { slot, epoch, owner, revision, is_whole: true, doubt };
         if let Some(gap) = gap.filter(|_| doubt.is_none()) {
@@ -231,6 +248,9 @@ impl Checking<'_> {
             self.found(order(text));
         }
         let Some(last) = last else { return read };
+        // Strays are in no order among themselves.
+        let (epoch, owner) = last.doubt.map_or((last.epoch, last.owner), |doubt| doubt.before);
+        let last = Last { epoch, owner, ..last };
         if record.epoch < last.epoch {
             let text = format!(
                 "slot {} of partition {} has epoch {} after {}",
@@ -257,14 +277,25 @@ impl Checking<'_> {
 
     /// The slot that was read last, now that the `next` one is known: a stray counts as one of the epoch before it.
     fn without_doubt(&mut self, partition: PartitionId, last: Last, next: &LogRecord) -> Last {
-        match last.doubt {
-            Some(Doubt { before: (epoch, owner), .. }) if next.epoch < last.epoch => {
-                return Last { epoch, owner, ..last };
+        let (epoch, owner) = match last.doubt {
+            // The first of the takeovers may have been real ones.
+            Some(Doubt { before, .. }) if next.epoch < last.epoch && next.epoch > before.0 => {
+                (next.epoch, next.owner)
             }
-            Some(Doubt { gap: Some(gap), .. }) => self.missing_slots(partition, gap),
-            Some(_) | None => {}
+            Some(Doubt { before, .. }) if next.epoch < last.epoch => before,
+            _ => {
+                self.no_stray(partition, Some(last));
+                (last.epoch, last.owner)
+            }
+        };
+        Last { epoch, owner, doubt: None, ..last }
+    }
+
+    /// The slot that was read last is no stray, as the newest of a log never is.
+    pub(crate) fn no_stray(&mut self, partition: PartitionId, last: Option<Last>) {
+        if let Some(gap) = last.and_then(|last| last.doubt?.gap) {
+            self.missing_slots(partition, gap);
         }
-        last
     }
 
     fn missing_slots(&mut self, partition: PartitionId, (first, behind): (Slot, Slot)) {

@@ -122,13 +122,14 @@ impl Checking<'_> {
                 Ok((read, _)) => Some(read),
                 Err(unreadable) => unreadable,
             };
-            if last.is_some_and(|last| last.slot >= through) {
+            if last.is_some_and(|last| last.slot >= through && !last.is_in_doubt()) {
                 break;
             }
             if self.read_bytes >= bytes_max && pages.is_read() {
                 return Ok(Some(Part::Log(LogPlace { partition, last, through: Some(through) })));
             }
         }
+        self.no_stray(partition, last);
         Ok(Some(behind(partition, &positions)))
     }
 

@@ -7,11 +7,12 @@
 //! applied, holds it against the invariants (`docs/invariants.md`) and writes down what happened; clients hold every
 //! answer and every event against that.
 //!
-//! What is not simulated: connections and protobuf (`server`'s surface), the embedded engine's files, which have a
-//! simulation of their own, and the fleet, which is not built.
+//! What is not simulated: connections and protobuf (`server`'s surface), and the embedded engine's files, which have a
+//! simulation of their own.
 //!
 //! This crate must never be depended on by another.
 
+mod audit;
 mod clients;
 mod clock;
 mod engine;

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use partition::{RangeOutcome, ReadFailure, TxnFailure};
 use tokio::sync::watch;
 
+use crate::audit::Audit;
 use crate::clients::{Client, Kind, watch as watching};
 use crate::engine::{Disk, Weather};
 use crate::evaluate::{range_of, read};
@@ -83,8 +84,10 @@ pub fn run(seed: u64, options: Options) -> Report {
     let disk = Disk::new(world.clone(), plan.weather, oracle.clone());
     let host = Host::new(world.clone(), disk.clone(), space.clone(), &plan);
     host.start();
+    let mut audit = Audit::new(world.clone(), disk.clone(), space.clone());
     let stage = Stage { world: world.clone(), plan, space, oracle: oracle.clone(), disk, host: host.clone() };
     let outcome = world.run(stage.play(), |step| {
+        audit.before_step(step);
         if options.kill_at == Some(step) {
             host.crash_one();
         }

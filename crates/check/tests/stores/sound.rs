@@ -45,13 +45,51 @@ async fn a_takeover_that_has_strayed_among_trimmed_slots_is_no_damage() {
         trimmed.len() > 2,
         "the first is right behind a slot that stays, the others behind a gap: {trimmed:?}"
     );
-    for slot in trimmed {
-        let (epoch, owner) = (Epoch::in_term(Epoch(9), 0).unwrap(), Incarnation(9));
-        let stray = LogRecord { epoch, owner, batch: 0, revision: Revision::FIRST, body: Body::Takeover };
+    let pairs = trimmed.iter().flat_map(|one| trimmed.iter().map(move |other| (*one, *other)));
+    for ((one, other), term) in pairs.flat_map(|slots| [(slots, 9), (slots, 10)]) {
         let mut records = sound.clone();
-        records.0.insert(key_of(slot), space().encode_log(&key_of(slot), &stray));
-        assert_eq!(records.problems().await, NONE, "in slot {slot}");
+        for (slot, term) in [(one, 9), (other, term)] {
+            let (epoch, owner) = (Epoch::in_term(Epoch(term), 0).unwrap(), Incarnation(slot.into()));
+            let stray = LogRecord { epoch, owner, batch: 0, revision: Revision::FIRST, body: Body::Takeover };
+            records.0.insert(key_of(slot), space().encode_log(&key_of(slot), &stray));
+        }
+        assert_eq!(records.problems().await, NONE, "in slots {one} and {other}");
+        records.0.remove(&space().reclaimed_key(PartitionId::FIRST));
+        assert_eq!(records.problems().await, NONE, "in slots {one} and {other}, and the position is behind");
     }
+    machine.stop().await;
+}
+
+/// As a leader leaves it that has slept within a step of reclaiming.
+#[tokio::test]
+async fn nor_is_a_position_that_is_behind_in_a_log_that_has_only_some_of_the_revisions() {
+    let machine = Machine::founded(Arc::new(MemoryEngine::new()), &["m"]).await;
+    for key in ["a", "a", "z", "z", "a"] {
+        machine.put(key, "value", LeaseId::NONE).await;
+    }
+    machine.compact(Revision::new(5)).await;
+    let mut records = machine.records().await;
+    records.0.remove(&space().reclaimed_key(PartitionId::FIRST)).unwrap();
+    assert_eq!(records.problems().await, NONE);
+    // What is really lost there is still missed.
+    machine.put("a", "value", LeaseId::NONE).await;
+    let mut records = machine.records().await;
+    records.0.remove(&space().log_key(PartitionId::FIRST, Slot(5))).unwrap();
+    assert_ne!(records.problems().await, NONE);
+    machine.stop().await;
+}
+
+#[tokio::test]
+async fn but_a_gap_before_the_newest_slot_is_damage_though_that_is_a_compacted_takeover() {
+    let machine = Machine::founded(Arc::new(MemoryEngine::new()), &["m"]).await;
+    for key in ["a", "z", "z"] {
+        machine.put(key, "value", LeaseId::NONE).await;
+    }
+    let machine = machine.restart().await;
+    machine.compact(Revision::new(4)).await;
+    let mut records = machine.records().await;
+    records.0.remove(&space().log_key(PartitionId::FIRST, Slot(3))).unwrap();
+    assert!(records.problems().await.concat().contains("slots 3 to 3 of partition 1 are missing"));
     machine.stop().await;
 }
 
