@@ -223,7 +223,8 @@ impl Candidate {
         let opening = &self.opening;
         let Some(lead) = opening.lead(&self.replica, not_before, stop).await? else { return Ok(None) };
         let mut log = opening.pen(PartitionId::SYSTEM, &lead.system);
-        let promoting = stop.or(self.promote(&lead)).map(|promoted| promoted.ok().transpose());
+        // Boxed: each future that is handed one has room for it twice, and this one is large and goes through several.
+        let promoting = stop.or(Box::pin(self.promote(&lead))).map(|promoted| promoted.ok().transpose());
         // Loading may take longer than a lease: others must see meanwhile that somebody is there.
         match opening.beat_during(promoting, &mut log, lead.system.record.epoch).await? {
             (Some(promoted), beats) if !stop.has_begun() => Ok(Some(((lead.system, log), promoted, beats))),
