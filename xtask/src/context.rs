@@ -61,6 +61,10 @@ impl Context {
             command.env("CARGO_INCREMENTAL", "0");
             command.env("CARGO_PROFILE_DEV_DEBUG", "none").env("CARGO_PROFILE_RELEASE_DEBUG", "none");
             command.env("CARGO_PROFILE_RELEASE_LTO", "off");
+            // Each unit of a crate gets its own copies of futures and destructors, and the other row of steps has use for the cores.
+            command
+                .env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")
+                .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "1");
         }
         command
     }

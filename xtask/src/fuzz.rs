@@ -99,7 +99,8 @@ impl Fuzz<'_> {
         // has it already.
         let (selection, directory): (&[&str], _) = match is_optimized {
             true => (&["--release", "--package", "orlop", "--package", "fuzz"], "release"),
-            false => (&["--workspace"], "debug"),
+            // With an example, it has the features that the unit tests have asked for.
+            false => (&["--workspace", "--example", "descriptors"], "debug"),
         };
         let fuzz = Fuzz { context, programs: context.target.join(directory) };
         let mut cargo = context.cargo(&["build", "--locked", "--quiet", "--features", "fuzz/libfuzzer"]);

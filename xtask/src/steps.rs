@@ -194,9 +194,9 @@ fn build_planted(context: &Context, program: &str) -> Result<(), String> {
     let args = ["build", "--quiet", "--release", "--locked", "--bin", program];
     let mut cargo = context.cargo(&args);
     if is_ci() {
-        // What the project is built on is optimized less: the simulation and the suites spend their time elsewhere. Not by
-        // `package."*"`, which would have macros and build scripts optimized too.
-        cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
+        // Optimizing for size takes half of the time, and the suites spend theirs elsewhere. The search of the model does not.
+        cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "z");
+        cargo.args(["--config", "profile.release.package.sim.opt-level=3"]);
     }
     PLANTED.build(context, cargo.args(packages))
 }

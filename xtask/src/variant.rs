@@ -17,9 +17,9 @@ pub(crate) struct Variant {
     flags: &'static [&'static str],
 }
 
-/// With bugs that can be switched on: fully optimized whatever the profile says, but not a second time when all parts of a crate are there, which takes two
+/// With bugs that can be switched on: not optimized a second time when all parts of a crate are there, which takes two
 /// fifths of the compiler's time.
-pub(crate) const PLANTED: Variant = Variant { name: "rustc-planted", flags: &["-Copt-level=3", "-Clto=off"] };
+pub(crate) const PLANTED: Variant = Variant { name: "rustc-planted", flags: &["-Clto=off"] };
 
 /// With what `cargo fuzz` gives the compiler, as far as the stable one takes it: counters for branches, and what is
 /// compared. And every assertion.

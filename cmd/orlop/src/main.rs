@@ -20,7 +20,7 @@ fn main() -> ExitCode {
 }
 
 fn serve(config: &Config) -> ExitCode {
-    match node::block_on(config, node::serve(config)) {
+    match node::run(config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
             // Where it was not started yet.

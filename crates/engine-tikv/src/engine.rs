@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, Usage, Write};
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use thiserror::Error;
 use tokio::task::JoinSet;
 
@@ -54,7 +54,12 @@ pub enum ConnectError {
 
 impl TikvEngine {
     /// Connects to the cluster of PD, or fails: within some seconds where no member answers. No record is read or written.
-    pub async fn connect(config: Config) -> Result<TikvEngine, ConnectError> {
+    pub fn connect(config: Config) -> BoxFuture<'static, Result<TikvEngine, ConnectError>> {
+        // An `async fn` is compiled anew in each crate that awaits it: here, with all of an HTTP client.
+        Box::pin(TikvEngine::connected(config))
+    }
+
+    async fn connected(config: Config) -> Result<TikvEngine, ConnectError> {
         config.check()?;
         let pd = Arc::new(Pd::new(&config)?);
         pd.check_endpoints().await?;

@@ -39,7 +39,7 @@ pub use config::Config;
 pub use engines::EngineError;
 pub use limits::raise_open_files;
 pub use listen::ListenError;
-pub use run::{RunError, block_on, serve};
+pub use run::{RunError, run};
 pub use running::{Running, STOP_TIME_MAX};
 pub use signals::{Signal, Signals};
 pub use traces::{Traces, TracesError};

@@ -44,23 +44,22 @@ pub enum RunError {
     Failed(#[from] Failure),
 }
 
-/// Runs `work` to its end, on a runtime with the threads that `config` asks for.
-pub fn block_on<T>(config: &Config, work: impl Future<Output = Result<T, RunError>>) -> Result<T, RunError> {
+/// Starts logging, and serves until a signal or a failure, then drains; a second signal ends that.
+///
+/// A server that is one of several, and can no longer lead or follow, comes back as one that follows, on the same
+/// addresses: nobody has to start it again.
+pub fn run(config: &Config) -> Result<(), RunError> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if let Some(threads) = config.worker_threads {
         runtime.worker_threads(threads.get());
     }
     let runtime = runtime.enable_all().build()?;
-    let done = runtime.block_on(work);
+    let done = runtime.block_on(serve(config));
     runtime.shutdown_timeout(LEFTOVERS_TIME_MAX);
     done
 }
 
-/// Starts logging, and serves until a signal or a failure, then drains; a second signal ends that.
-///
-/// A server that is one of several, and can no longer lead or follow, comes back as one that follows, on the same
-/// addresses: nobody has to start it again.
-pub async fn serve(config: &Config) -> Result<(), RunError> {
+async fn serve(config: &Config) -> Result<(), RunError> {
     let traces = config.tracing.is_on.then(|| Traces::open(&config.tracing)).transpose()?;
     log::start(config.log, traces.as_ref());
     raise_open_files();
