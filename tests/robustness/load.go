@@ -158,6 +158,10 @@ func (l *load) watchWithBookmarks(c *client.RecordingClient, _ *rand.Rand) {
 				} else if response.CompactRevision > 0 {
 					next = response.CompactRevision
 				}
+				if watching && response.IsProgressNotify() {
+					// Else each answer would bring the next question, as fast as the machine can.
+					continue
+				}
 			}
 			// Also while events arrive: progress must not overtake them.
 			_ = c.RequestProgress(ctx)

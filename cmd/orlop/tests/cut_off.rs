@@ -92,7 +92,7 @@ async fn a_leader_that_cannot_see_that_it_was_replaced_confirms_no_revision_to_o
     peer.confirm(question).await.unwrap();
     cluster.admin(&format!("/cut?region={region}"));
     while !other.leads().await {
-        pause().await;
+        clients::long_pause().await;
     }
     let refused = peer.confirm(question).await.unwrap_err();
     assert!(refused.message().contains("has run out"), "{refused}");
@@ -177,7 +177,7 @@ async fn who_does_not_reach_the_leases_leaves_the_lead_to_one_that_does() {
     leader.program.signal(Signal::TERM);
     leader.program.wait();
     while !other.leads().await {
-        pause().await;
+        clients::long_pause().await;
     }
     assert_eq!(other.status().await.raft_term, term + 1, "nobody has led in between");
 }

@@ -515,7 +515,7 @@ async fn the_lease_can_be_changed_server_by_server() {
     let late = SystemClock.now() + Duration::from_secs(140);
     while beats() < Some(4) {
         assert!(SystemClock.now() < late, "it speaks too seldom for this leader");
-        pause().await;
+        clients::long_pause().await;
     }
     assert_eq!(hasty.status().await.raft_term, term);
     while put(&hasty.connect().await, "k", "v").await.is_err() {

@@ -267,7 +267,7 @@ async fn who_follows_into_tikv_commits_once_a_second_and_has_it_forget_old_versi
     // The first time is half of the lifetime away.
     while cluster.admin("/safepoint") == before {
         clients::put(&channel, "k", "v").await.unwrap();
-        clients::pause().await;
+        clients::long_pause().await;
     }
     let calls: serde_json::Value = serde_json::from_str(&cluster.admin("/counts")).unwrap();
     let (commits, seconds) = (calls["KvPrewrite"].as_u64().unwrap(), (SystemClock.now() - begun).as_secs());

@@ -83,7 +83,7 @@ async fn spread_with(cluster: &Cluster, arguments: &[&str]) -> [Member; 3] {
 /// Waits until the members own so many partitions each.
 async fn owns(members: &[&Member], counts: &[u64]) {
     while members.iter().map(|member| owned(member)).collect::<Vec<_>>() != counts {
-        pause().await;
+        clients::long_pause().await;
     }
 }
 

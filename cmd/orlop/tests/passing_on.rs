@@ -30,7 +30,7 @@ async fn all_follow(live: &[Member]) -> Vec<usize> {
         if followed.iter().sum::<usize>() == live.len() - 1 {
             return followed;
         }
-        pause().await;
+        clients::long_pause().await;
     }
 }
 

@@ -247,7 +247,7 @@ async fn who_leads_has_tikv_forget_old_versions() {
     // The first time is half of the lifetime away.
     let before = cluster.admin("/safepoint");
     while cluster.admin("/safepoint") == before {
-        pause().await;
+        clients::long_pause().await;
     }
 }
 

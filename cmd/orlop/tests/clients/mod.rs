@@ -150,6 +150,13 @@ pub fn free_address() -> String {
 /// A test that takes so long waits for what does not come: on a busy machine the longest ones take some minutes.
 const TEST_DEADLINE: Duration = Duration::from_secs(900);
 
+/// As [`pause`], for what takes seconds and is costly to look at.
+pub async fn long_pause() {
+    for _ in 0..10 {
+        pause().await;
+    }
+}
+
 /// The pause between two looks at something that is waited for; what it is waited for decides, not how long. But a test that has
 /// been waiting for minutes fails.
 pub async fn pause() {

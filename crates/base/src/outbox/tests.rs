@@ -30,7 +30,10 @@ impl AsyncWrite for Taker {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let taken: Vec<u8> = pieces.iter().flat_map(|piece| piece.iter().copied()).take(portion).collect();
+        let mut taken = Vec::new();
+        for piece in pieces {
+            taken.extend_from_slice(&piece[..piece.len().min(portion - taken.len())]);
+        }
         let length = taken.len();
         self.taken.push(taken);
         Poll::Ready(Ok(length))
