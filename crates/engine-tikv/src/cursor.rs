@@ -1,7 +1,7 @@
 //! Where a scan is, and what it has gathered: the part of scanning that needs no cluster.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use engine::{Direction, KeySpan, Scan, ScanPage};
+use bytes::Bytes;
+use engine::{Direction, KeySpan, Scan, ScanPage, successor};
 
 /// A page that is being filled.
 pub(crate) struct Cursor {
@@ -105,14 +105,6 @@ pub(crate) fn is_empty(span: &KeySpan) -> bool {
 /// The span of one key.
 pub(crate) fn alone(key: &[u8]) -> KeySpan {
     KeySpan { start: Bytes::copy_from_slice(key), end: Some(successor(key)) }
-}
-
-/// The first key behind `key`.
-pub(crate) fn successor(key: &[u8]) -> Bytes {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
-    next.put_slice(key);
-    next.put_u8(0);
-    next.freeze()
 }
 
 #[cfg(test)]

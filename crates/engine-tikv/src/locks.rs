@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use engine::{Direction, KeySpan, ReadError};
+use engine::{Direction, KeySpan, ReadError, successor};
 use futures_util::future::try_join_all;
 use tikv_client::transaction::ResolveLocksOptions;
 use tikv_client::{Backoff, BoundRange, Key, ProtoLockInfo, Timestamp, TimestampExt};
 use tracing::debug;
 
-use crate::cursor::{alone, is_empty, successor};
+use crate::cursor::{alone, is_empty};
 use crate::error::{is_txn_not_found, text};
 use crate::limits::{CLEAR_TIME_MAX, CLEAR_WIDTH_MAX, LOCKS_PER_SCAN, READ_TIME_MAX, SETTLE_TIME_MAX};
 use crate::shared::{Shared, age, numbered};

@@ -78,6 +78,7 @@ impl RegionSpan {
 
 /// A region, and all that a request to it has to name.
 pub(crate) struct Located {
+    pub(crate) cluster_id: u64,
     pub(crate) span: RegionSpan,
     pub(crate) id: u64,
     pub(crate) epoch: Option<RegionEpoch>,
@@ -85,13 +86,6 @@ pub(crate) struct Located {
     pub(crate) leader: Option<Peer>,
     /// The leader too.
     pub(crate) peers: Vec<Peer>,
-}
-
-impl Located {
-    fn new(region: Region, leader: Option<Peer>) -> Result<Located, PdError> {
-        let (span, leader) = (span_of(&region)?, leader.filter(|leader| leader.store_id != 0));
-        Ok(Located { span, id: region.id, epoch: region.region_epoch, leader, peers: region.peers })
-    }
 }
 
 /// The least of all service safe points, and whose it is.
@@ -202,7 +196,21 @@ impl Pd {
     /// The region that holds `key`, and where it is.
     pub(crate) async fn locate(&self, key: &[u8]) -> Result<Located, PdError> {
         let (region, leader) = self.region_and_leader(encode_key(key)).await?;
-        Located::new(region, leader)
+        self.located(region, leader)
+    }
+
+    /// Of what PD has answered.
+    fn located(&self, region: Region, leader: Option<Peer>) -> Result<Located, PdError> {
+        let cluster_id = *self.cluster_id.get().expect("it is known before anything else is asked");
+        let (span, leader) = (span_of(&region)?, leader.filter(|leader| leader.store_id != 0));
+        Ok(Located {
+            cluster_id,
+            span,
+            id: region.id,
+            epoch: region.region_epoch,
+            leader,
+            peers: region.peers,
+        })
     }
 
     async fn region_and_leader(&self, region_key: Vec<u8>) -> Result<(Region, Option<Peer>), PdError> {
@@ -235,7 +243,7 @@ impl Pd {
         };
         let ScanRegionsResponse { region_metas, leaders, .. } = self.ask(ask).await?;
         let mut leaders = leaders.into_iter();
-        region_metas.into_iter().map(|region| Located::new(region, leaders.next())).collect()
+        region_metas.into_iter().map(|region| self.located(region, leaders.next())).collect()
     }
 
     /// Says that `service` needs what lies at or above `safe_point`, for `ttl`. Returns the least of all that is in

@@ -1,13 +1,13 @@
 //! Scans: region by region, in portions.
 
 use bytes::Bytes;
-use engine::{Direction, KeySpan, ReadError};
+use engine::{Direction, KeySpan, ReadError, successor};
 use futures_util::future::try_join_all;
 use tikv_client::{Error, Key, KvPair, Snapshot, Timestamp};
 use tracing::warn;
 
 use crate::client::with_request_time;
-use crate::cursor::{Cursor, successor};
+use crate::cursor::Cursor;
 use crate::error::{is_too_large, text};
 use crate::limits::{READ_TIME_MAX, READ_WIDTH_MAX, REQUEST_TIME_MAX, SLOW_SCAN_TIME_MAX};
 use crate::locks::span_range;

@@ -1,6 +1,7 @@
 //! Where something was tried in vain: for who wants to know whether other processes get there.
 
 use bytes::Bytes;
+use engine::successor;
 use parking_lot::Mutex;
 
 use crate::limits::UNREACHED_KEYS_MAX;
@@ -15,8 +16,7 @@ impl Unreached {
         keys.sort_unstable();
         let step = keys.len().div_ceil(UNREACHED_KEYS_MAX).max(1);
         // The very next key is in the same region, and has neither a value nor the lock of what was given up.
-        let next = |key: &[u8]| Bytes::from([key, &[0]].concat());
-        *self.0.lock() = keys.into_iter().step_by(step).map(next).collect();
+        *self.0.lock() = keys.into_iter().step_by(step).map(successor).collect();
     }
 
     pub(crate) fn take(&self) -> Vec<Bytes> {

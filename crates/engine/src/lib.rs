@@ -28,7 +28,7 @@ use bytes::Bytes;
 pub use batch::{Batch, BatchClass, Write};
 pub use error::{CommitError, ReadError};
 pub use memory::MemoryEngine;
-pub use scan::{Direction, KeySpan, Pages, Scan, ScanPage};
+pub use scan::{Direction, KeySpan, Pages, Scan, ScanPage, successor};
 
 /// An ordered, transactional byte store. Shared by everything that reads or writes.
 #[async_trait]

@@ -6,6 +6,11 @@ use bytes::Bytes;
 
 use crate::{ReadError, Snapshot};
 
+/// The lowest key above `key`.
+pub fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
 /// The keys from `start` on and before `end`; no `end` means to the last key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySpan {

@@ -50,12 +50,13 @@ const (
 	delay          = "delay"          // executed after a while
 	hang           = "hang"           // executed, never answered
 	stall          = "stall"          // not executed, never answered
+	stranger       = "stranger"       // reaches an empty store of another cluster, with the same ids
 )
 
 var kinds = map[string]bool{
 	busy: true, notLeader: true, epochNotMatch: true, regionNotFound: true, diskFull: true,
 	flowControl: true, almostFull: true, noRegion: true, noLeader: true,
-	refuse: true, lose: true, delay: true, hang: true, stall: true,
+	refuse: true, lose: true, delay: true, hang: true, stall: true, stranger: true,
 }
 
 // spares says whether a request is for another region, or one that TiKV lets past this kind of refusal.
@@ -166,6 +167,11 @@ func (f *faults) intercept(
 			found.Leader = nil
 		}
 		return response, err
+	case stranger:
+		if clusterOf(request) != 0 {
+			return nil, errOtherCluster
+		}
+		return emptyResponse(info.Server, method), nil
 	case refuse:
 		return nil, status.Error(codes.Unavailable, "injected: not executed")
 	case lose:

@@ -225,3 +225,13 @@ async fn streams_that_the_store_ends_while_they_are_idle_fail_no_commit_and_no_r
     assert!(cluster.calls("BatchCommandsStream").await > 2 * STORES, "none has ended");
     assert_eq!(cluster.calls("KvBatchRollback").await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_of_another_cluster_at_a_known_address_takes_no_write_and_answers_no_get() {
+    let (cluster, keys) = split().await;
+    let engine = cluster.connect().await;
+    cluster.inject("KvPrewrite", "stranger", &keys[5], 1).await;
+    engine.commit(to_each(&keys)).await.unwrap();
+    cluster.inject("KvBatchGet", "stranger", &keys[7], 1).await;
+    assert_eq!(engine.get_many(&keys).await.unwrap().iter().flatten().count(), REGIONS);
+}

@@ -20,6 +20,9 @@ pub(super) struct Context {
     pub(super) priority: i32,
     #[prost(int32, tag = "19")]
     pub(super) disk_full_opt: i32,
+    /// All other ids begin alike in each cluster, and an address can pass to a store of another one.
+    #[prost(uint64, tag = "35")]
+    pub(super) cluster_id: u64,
 }
 
 /// Of `CommandPri`.

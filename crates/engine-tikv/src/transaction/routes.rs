@@ -5,6 +5,7 @@ mod waking;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use engine::successor;
 use futures_util::stream;
 use parking_lot::Mutex;
 use tikv_client::{Error, ProtoKeyError, ProtoRegionError};
@@ -14,7 +15,6 @@ use super::messages::{Context, Exempt, Mutation, Step};
 use super::parts::{Bundle, Part};
 use super::responses::{Records, Response};
 use super::store::Store;
-use crate::cursor::successor;
 use crate::error::is_late;
 use crate::limits::{SINGLE_ASKS_MAX, STORES_KEPT_MAX, WAKINGS_MAX};
 use crate::pd::{Located, Pd, PdError, Peer, RegionSpan};
@@ -62,9 +62,9 @@ impl Route {
 
 /// Without a leader it leads to no store, and is of use only to [wake](Routes::wake) the region.
 impl From<Located> for Route {
-    fn from(Located { span, id, epoch, leader, peers }: Located) -> Route {
+    fn from(Located { cluster_id, span, id, epoch, leader, peers }: Located) -> Route {
         let peer = leader.unwrap_or_default();
-        let context = Context { region_id: id, region_epoch: epoch, peer, ..Context::default() };
+        let context = Context { cluster_id, region_id: id, region_epoch: epoch, peer, ..Context::default() };
         Route { span, context, peers: peers.into() }
     }
 }
