@@ -232,12 +232,9 @@ impl Store {
         let (identity, loaded) = loop {
             match opening.begin().await {
                 // An engine that is shared comes back by itself, and nobody may be there who would start this process again.
-                Err(OpenFailure::Read(ReadFailure::Unavailable(reason)) | OpenFailure::Write(reason))
-                    if opening.leadership.lease().is_some() =>
-                {
-                    warn!(reason, "the store cannot be loaded yet");
-                    let clock = &opening.world.clock;
-                    clock.sleep(LOAD_AGAIN_AFTER).await;
+                Err(reason) if reason.may_pass() && opening.leadership.lease().is_some() => {
+                    warn!(%reason, "the store cannot be loaded yet");
+                    opening.world.clock.sleep(LOAD_AGAIN_AFTER).await;
                 }
                 loaded => break loaded?,
             }

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use layout::KeySpace;
 use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
-use partition::{Candidate, Presence, Settings, World};
+use partition::{Authority, Candidate, Confirmed, NotConfirmed, Presence, Settings, World};
 use prometheus_client::registry::Registry;
 use proto::peer as wire;
 use proto::peer_service::peer_server::{self, PeerServer};
@@ -26,6 +26,7 @@ use super::*;
 use crate::metrics::Metrics;
 use crate::peer::convert::member_to_wire;
 use crate::peer::feed::{FeedEnd, Subscribed, Subscriber};
+use crate::peer::own::Owning;
 use crate::peer::standing::Standing;
 
 /// Who passes on what the leader publishes, in the order in which the leader names them.
@@ -100,7 +101,8 @@ impl peer_server::Peer for Source {
     type OwnStream = BoxStream<'static, Result<wire::OwnResponse, Status>>;
 
     async fn own(&self, _: Request<Streaming<wire::OwnRequest>>) -> Answer<Self::OwnStream> {
-        Err(Status::unimplemented(""))
+        self.asked.send((self.name, Vec::new())).unwrap();
+        Ok(Response::new(stream::iter([Err(Status::unavailable("it breaks"))]).boxed()))
     }
 
     type CarryOutStream = BoxStream<'static, Result<wire::CarryOutResponse, Status>>;
@@ -513,4 +515,40 @@ async fn who_is_fed_by_the_leader_because_no_member_was_ready_goes_to_one_when_i
     assert!(
         matches!(tokio::join!(followed, test).0, Ok(End::NotPassedOn(member, _)) if member == MEMBERS[0])
     );
+}
+
+/// A leader that confirms once, and then waits for an owner's batch.
+#[derive(Default)]
+struct HeldUp(AtomicBool);
+
+#[tonic::async_trait]
+impl Authority for HeldUp {
+    async fn confirm(&self) -> Result<Confirmed, NotConfirmed> {
+        match self.0.swap(true, Ordering::SeqCst) {
+            false => Ok(Confirmed { revision: Revision::FIRST, compacted: None }),
+            true => Err(NotConfirmed::Behind),
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_owner_whose_stream_broke_tells_the_leader_though_it_does_not_keep_up() {
+    let Follows { following, clock: time, mut asked, _leader, _candidate, .. } =
+        Follows::new(Revision::FIRST).await;
+    let Following { store, mut link, clock, cluster_id, own, .. } = following;
+    link.changed().await;
+    store.ask_through(Arc::new(HeldUp::default()));
+    let owning = Owning { store, link, clock, cluster_id, own, asks: Default::default() };
+    let begins_twice = async {
+        asked.recv().await.unwrap();
+        while asked.try_recv().is_err() {
+            assert!(time.now() < 1000 * STEP, "the leader still waits");
+            time.advance(STEP / 100);
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = owning.run(Shutdown::new()) => panic!("it has ended"),
+        () = begins_twice => {}
+    }
 }
