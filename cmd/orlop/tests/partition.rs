@@ -235,6 +235,22 @@ mod fleet {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn with_enough_partitions_for_all_servers_a_split_that_is_due_is_only_told_of() {
+        let cluster = Cluster::start();
+        let borders: Vec<_> = (10..25).map(|number| format!("/{number}")).collect();
+        let sixteen = format!("--initial-partition-splits={}", borders.join(","));
+        let mut members =
+            members_with(&cluster, ["a", "b"], &[PATIENT, &sixteen, "--partition-split-keys=9"]).await;
+        let channel = members[0].connect().await;
+        for number in 0..10 {
+            put(&channel, &format!("/k{number}"), "").await.unwrap();
+        }
+        let told = members[0].program.log_line("split, because it has many keys");
+        assert!(told.contains("orlop partition split") && told.contains("/k"), "{told}");
+        assert_eq!(owners(&members[0].address).len(), 16);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn what_is_written_most_is_split_by_itself_and_no_write_fails() {
         let cluster = Cluster::start();
         // Next to nothing, so that a busy machine reaches it as well.

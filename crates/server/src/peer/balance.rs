@@ -39,7 +39,7 @@ const STAYS_MAX: Duration = Duration::from_secs(1280);
 /// many move at a time. Meanwhile the leader passes on what comes to the wrong server.
 const TELL_PAUSE_PER_PARTITION: Duration = Duration::from_micros(50);
 
-/// The pause after a split by itself, until the rates show what it has done.
+/// The pause after a split by itself, until the rates show what it has done; and between warnings of one that is not made.
 const SPLIT_AGAIN_AFTER: Duration = Duration::from_secs(30);
 /// Nothing is split by itself once there are so many partitions for each server: partitions are never joined again.
 const SPLITS_PER_SERVER_MAX: usize = 8;
@@ -55,6 +55,13 @@ pub struct SplitAbove {
     pub writes_per_sec: u64,
     /// Keys that exist; 0 is never.
     pub keys: u64,
+}
+
+/// A split that is due.
+struct Due {
+    place: usize,
+    border: Key,
+    because: &'static str,
 }
 
 /// See the module.
@@ -137,8 +144,8 @@ impl Balance {
                     rates.observe(now, (0..keys.partition_count()).map(|place| keys.load_of(place).changes));
                     // A new owner waits until it sees all that came before, and would count as having failed.
                     let is_held_up = keys.published() < std::mem::replace(&mut told, keys.revision());
-                    if now >= split_after && self.split_one(&mut rates) {
-                        split_after = now + SPLIT_AGAIN_AFTER;
+                    if now >= split_after {
+                        split_after = now + self.split_one(&mut rates);
                     }
                     // An owner that was silent for a moment was in nobody's list then.
                     let owners = owners.borrow().clone();
@@ -190,36 +197,46 @@ impl Balance {
         }
     }
 
-    /// Splits the partition that is written most, or has the most keys, if that is too much for one. `false` if none is.
-    fn split_one(&self, rates: &mut Rates) -> bool {
-        let SplitAbove { writes_per_sec, keys: keys_max } = self.peers.fleet.split_above;
-        let keys = &self.store.keys;
+    /// Splits a partition if that is due and allowed. Returns the pause before the next look for one.
+    fn split_one(&self, rates: &mut Rates) -> Duration {
         // A server alone gains nothing from several logs.
         let servers = 1 + self.owning(self.store.assignments()).len();
-        if !self.peers.spreads || servers == 1 || keys.partition_count() >= servers * SPLITS_PER_SERVER_MAX {
-            return false;
+        if !self.peers.spreads || servers == 1 {
+            return Duration::ZERO;
         }
-        let written = if writes_per_sec > 0 { rates.above(writes_per_sec) } else { Vec::new() };
-        // One whose writes go to a single key has none, nor one whose keys only ascend.
-        let with_border = written.into_iter().find_map(|(place, rate)| {
-            Some((place, rate, border::lasting_border(&keys.newest_puts(place, CHANGES_LOOKED_AT))?))
-        });
-        if let Some((place, rate, border)) = with_border {
-            info!(place, writes_per_sec = rate, %border, "a partition is split, because much is written to it");
+        let Some(Due { place, border, because }) = self.split_due(rates) else { return Duration::ZERO };
+        let (writes_per_sec, keys) = (rates.per_sec(place), self.store.keys.keys_of(place));
+        if self.store.keys.partition_count() < servers * SPLITS_PER_SERVER_MAX {
+            info!(place, writes_per_sec, keys, %border, "a partition is split, because {because}");
             rates.halve(place);
             self.split(border);
-            return true;
+        } else {
+            warn!(
+                place, writes_per_sec, keys, %border,
+                "a partition should be split, because {because}, but there are {SPLITS_PER_SERVER_MAX} or more for each server \
+                 already: add servers, or use `orlop partition split`"
+            );
         }
-        if keys_max == 0 {
-            return false;
+        SPLIT_AGAIN_AFTER
+    }
+
+    /// The partition that is written most, or has the most keys, if that is too much for one.
+    fn split_due(&self, rates: &Rates) -> Option<Due> {
+        let SplitAbove { writes_per_sec, keys: keys_max } = self.peers.fleet.split_above;
+        let keys = &self.store.keys;
+        let written = if writes_per_sec > 0 { rates.above(writes_per_sec) } else { Vec::new() };
+        // One whose writes go to a single key has none, nor one whose keys only ascend.
+        let by_writes = written.into_iter().find_map(|(place, _)| {
+            let border = border::lasting_border(&keys.newest_puts(place, CHANGES_LOOKED_AT))?;
+            Some(Due { place, border, because: "much is written to it" })
+        });
+        if by_writes.is_some() || keys_max == 0 {
+            return by_writes;
         }
         let counted = (0..keys.partition_count()).map(|place| (keys.keys_of(place) as u64, place)).max();
-        let largest = counted.filter(|(count, _)| *count > keys_max);
-        let Some((count, place)) = largest else { return false };
-        let Some(border) = border::border(keys.sample_of(place, KEYS_LOOKED_AT)) else { return false };
-        info!(keys = count, %border, "a partition is split, because it has many keys");
-        self.split(border);
-        true
+        let (_, place) = counted.filter(|(count, _)| *count > keys_max)?;
+        let border = border::border(keys.sample_of(place, KEYS_LOOKED_AT))?;
+        Some(Due { place, border, because: "it has many keys" })
     }
 
     /// In a task of its own: it may have to wait for the partition.
