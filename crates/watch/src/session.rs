@@ -482,9 +482,8 @@ impl Session {
         if let Some(compacted) = self.history.compacted().filter(|&compacted| starts && next < compacted) {
             return Ok(Some(self.compacted(id, compacted)));
         }
-        let range = request.range.clone();
         if self.reading.as_ref().is_none_or(|reading| (reading.id, reading.from) != (id, next)) {
-            let history = self.history.clone();
+            let (history, range) = (self.history.clone(), request.range.clone());
             // Read first: history tells at least what has been handed out by now.
             let position = self.hub.position();
             let page = Box::pin(async move { history.events(next, &range).await });

@@ -805,3 +805,15 @@ fn a_crowd_says_how_far_it_is_while_its_stream_waits_for_one_that_starts_in_the_
     session.cancel(late);
     assert_eq!(line(poll(&mut session)), "progress -1 1");
 }
+
+#[test]
+fn what_goes_back_of_a_revision_that_does_not_fit_is_not_counted() {
+    let mut store = Store::new();
+    let mut stuck = store.session();
+    stuck.watch(request("a", "c", None)).unwrap();
+    (1..crate::watcher::HANDED_MAX).for_each(|_| store.put("a"));
+    let held = |store: &Store| store.hub.slowest(1).pop().map(|slow| (slow.events, slow.bytes)).unwrap();
+    let before = held(&store);
+    store.commit(&[vec![("a", false), ("b", false)]]);
+    assert_eq!(held(&store), before);
+}
