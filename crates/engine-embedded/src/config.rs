@@ -19,9 +19,9 @@ pub trait Observer: Send + Sync {
     /// One fsync of the log, and how long it took.
     fn fsync(&self, took: Duration);
 
-    /// One group of batches became durable: its records, its bytes in the log, and the time from the first
+    /// One group of batches became durable: its bytes in the log, and the time from the first
     /// check to the last answer.
-    fn commit(&self, records: u64, bytes: u64, took: Duration);
+    fn commit(&self, bytes: u64, took: Duration);
 }
 
 /// The settings of an embedded engine.

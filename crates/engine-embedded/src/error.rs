@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-/// Why a data directory could not be opened. Nothing in it was changed, except that a torn tail may have been
+/// Why a data directory could not be opened. No batch in it was changed, except that a torn tail may have been
 /// cut off.
 #[derive(Debug, Error)]
 pub enum OpenError {

@@ -91,8 +91,8 @@ pub(crate) trait File: Send + Sync + 'static {
     /// Cuts the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Takes disk space for the first `len` bytes and extends the file to them, as zeros. File systems that
-    /// cannot are no error: the space is then taken as it is written.
+    /// Takes disk space for the first `len` bytes and extends the file to them, as zeros. Where the file system
+    /// cannot be asked for it, the zeros are written.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
     /// The length of the file.

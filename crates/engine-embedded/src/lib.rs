@@ -20,6 +20,7 @@
 //! anything was written behind them. Within a fifth of a second without writes a mark is written there.
 
 mod config;
+mod data_dir;
 mod engine;
 mod error;
 mod format;
@@ -46,6 +47,7 @@ mod writer;
 mod zeros;
 
 pub use config::{Config, Observer};
+pub use data_dir::create_data_dir;
 pub use engine::EmbeddedEngine;
 pub use error::OpenError;
 pub use index::Siblings;

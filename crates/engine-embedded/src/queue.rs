@@ -142,7 +142,7 @@ impl Queue {
         Taken::Group(group)
     }
 
-    /// Accepts nothing any more; what waits stays to be taken, or is dropped with `discard`.
+    /// Accepts nothing any more; what waits stays to be taken, or drained.
     pub(crate) fn close(&self, reason: &str) {
         let mut inner = self.inner.lock();
         if inner.closed.is_none() {

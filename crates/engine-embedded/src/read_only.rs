@@ -21,7 +21,7 @@ pub struct ReadOnlyEngine {
 }
 
 impl ReadOnlyEngine {
-    /// Reads the directory. Blocks: it reads the index from disk. Only the directory counts of the settings.
+    /// Reads the directory. Blocks: it reads the index from disk.
     pub fn open(config: Config) -> Result<ReadOnlyEngine, OpenError> {
         config.check()?;
         let fs: Arc<dyn Fs> = Arc::new(FrozenFs::new(&config.dir));

@@ -41,7 +41,6 @@ pub(crate) struct Shared {
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) batches: AtomicU64,
-    pub(crate) groups: AtomicU64,
     pub(crate) log_bytes: AtomicU64,
     pub(crate) fsyncs: AtomicU64,
     pub(crate) fsync_nanos: AtomicU64,
@@ -54,8 +53,6 @@ pub(crate) struct Counters {
 pub struct Stats {
     /// Batches that were committed.
     pub batches: u64,
-    /// Groups of batches that shared an fsync.
-    pub groups: u64,
     /// Bytes that were appended to the log, with those of relocated records.
     pub log_bytes: u64,
     /// Fsyncs of the log.
@@ -77,7 +74,6 @@ impl Counters {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {
             batches: get(&self.batches),
-            groups: get(&self.groups),
             log_bytes: get(&self.log_bytes),
             fsyncs: get(&self.fsyncs),
             fsync_time: Duration::from_nanos(get(&self.fsync_nanos)),

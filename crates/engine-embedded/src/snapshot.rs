@@ -140,7 +140,8 @@ impl Drop for EmbeddedSnapshot {
     fn drop(&mut self) {
         let mut state = self.shared.state.write();
         state.close_snapshot(self.at);
-        let rest = state.forget(FORGET_STEP);
+        state.forget(FORGET_STEP);
+        let rest = state.can_forget();
         let keeps_retired = state.keeps_retired();
         drop(state);
         if keeps_retired {
@@ -238,9 +239,7 @@ impl<'a> Page<'a> {
         match self.scan.direction {
             engine::Direction::Forward => engine::KeySpan { start: key.clone(), end: span.end.clone() },
             engine::Direction::Backward => {
-                let mut end = key.to_vec();
-                end.push(0);
-                engine::KeySpan { start: span.start.clone(), end: Some(end.into()) }
+                engine::KeySpan { start: span.start.clone(), end: Some(engine::successor(key)) }
             }
         }
     }

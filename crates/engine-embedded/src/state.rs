@@ -41,7 +41,7 @@ pub(crate) struct State {
     pub(crate) segments: BTreeMap<u32, Segment>,
     /// Segments whose records were partly copied to others, and that still exist: a deletion must cover them.
     pub(crate) partly_copied: std::collections::BTreeSet<u32>,
-    /// How many bytes were dead when no segment was worth rewriting, unless one was rewritten since: deletions that are needed count
+    /// How many bytes were dead when no segment was worth rewriting, unless one has come or gone since: deletions that are needed count
     /// as dead too, and to look again after each commit would cost much.
     dead_in_vain: u64,
     /// Bytes written to the segments that exist, and of live records in them.
@@ -169,10 +169,19 @@ impl State {
         }
     }
 
-    /// Forgets up to `steps` versions that no snapshot needs. Whether some are left.
-    pub(crate) fn forget(&mut self, steps: usize) -> bool {
-        let horizon = self.open.keys().next().copied().unwrap_or(self.applied);
-        self.undo.forget(horizon, steps)
+    /// Forgets up to `steps` versions that no snapshot needs.
+    pub(crate) fn forget(&mut self, steps: usize) {
+        self.undo.forget(self.horizon(), steps);
+    }
+
+    /// Whether versions are kept that no snapshot needs.
+    pub(crate) fn can_forget(&self) -> bool {
+        self.undo.has_through(self.horizon())
+    }
+
+    /// The last frame that every snapshot shows.
+    fn horizon(&self) -> u64 {
+        self.open.keys().next().copied().unwrap_or(self.applied)
     }
 
     /// Whether the file of a retired segment is still open.
@@ -194,6 +203,7 @@ impl State {
                 segment.retired.is_none_or(|retired| oldest.is_some_and(|oldest| oldest < retired));
             if !is_needed {
                 files.push(segment.file.clone());
+                self.dead_in_vain = 0;
             }
             is_needed
         });
@@ -318,6 +328,7 @@ impl State {
 
     /// Adds the segment that is written to from now on.
     pub(crate) fn add_segment(&mut self, active: &Active) {
+        self.dead_in_vain = 0;
         self.segments.insert(active.header.segment, Segment::new(active.file.clone()));
         self.grow_segment(active.header.segment, active.end, active.sealed);
     }
@@ -357,14 +368,11 @@ impl State {
     /// times what is live, and two segments. In the last fifth below a quota, within what is worth rewriting at all.
     pub(crate) fn wants_reclaim(&self, config: &Config) -> bool {
         let dead_bytes = self.total_bytes.saturating_sub(self.live_bytes);
-        match config.quota_bytes.is_some_and(|quota| self.total_bytes > quota / 5 * 4) {
-            true => {
-                dead_bytes
-                    > (self.live_bytes / 8 + config.segment_bytes)
-                        .max(self.dead_in_vain + config.segment_bytes / 4)
-            }
-            false => dead_bytes > self.live_bytes / 2 + 2 * config.segment_bytes,
-        }
+        let tolerated = match config.quota_bytes.is_some_and(|quota| self.total_bytes > quota / 5 * 4) {
+            true => self.live_bytes / 8 + config.segment_bytes,
+            false => self.live_bytes / 2 + 2 * config.segment_bytes,
+        };
+        dead_bytes > tolerated.max(self.dead_in_vain + config.segment_bytes / 4)
     }
 
     /// Bytes written to the segments that exist, and bytes of live records in them.

@@ -115,20 +115,17 @@ impl Writer {
     fn group(&mut self, group: Vec<Request>) -> bool {
         let begun = self.shared.config.clock.now();
         let mut later = Vec::new();
-        let mut records = 0;
         let mut close = false;
         for request in group {
             match request {
-                Request::Commit(commit) => {
-                    records += commit.batch.writes.len() as u64;
-                    self.stage_commit(commit);
-                }
+                Request::Commit(commit) => self.stage_commit(commit),
                 Request::Forget => {}
                 Request::Close => close = true,
                 // After the batches, so that a copy never comes between a batch and its check.
                 other => later.push(other),
             }
         }
+        let has_batches = self.pending.iter().any(|pending| matches!(pending, Pending::Commit { .. }));
         for request in later {
             match request {
                 Request::Relocate { segment, records, answer } => {
@@ -144,11 +141,12 @@ impl Writer {
         }
         let bytes = self.log.staged() as u64;
         // Whoever was staged is told of a failure.
-        let _ = self.finish(false);
+        let is_durable = self.finish(false).is_ok();
         if let Some(observer) = &self.shared.config.observer
-            && records > 0
+            && has_batches
+            && is_durable
         {
-            observer.commit(records, bytes, self.shared.config.clock.now().saturating_sub(begun));
+            observer.commit(bytes, self.shared.config.clock.now().saturating_sub(begun));
         }
         close
     }
@@ -206,7 +204,6 @@ impl Writer {
     fn count_fsync(&self, bytes: u64, took: Duration) {
         let counters = &self.shared.counters;
         Counters::add(&counters.fsyncs, 1);
-        Counters::add(&counters.groups, 1);
         Counters::add(&counters.log_bytes, bytes);
         Counters::add(&counters.fsync_nanos, u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
         if let Some(observer) = &self.shared.config.observer {
@@ -266,9 +263,11 @@ impl Writer {
     /// Forgets versions that no snapshot needs, a bounded number at a time so that no batch waits for it.
     fn forget(&self) {
         for _ in 0..FORGET_STEPS_MAX {
-            if !self.shared.state.write().forget(FORGET_STEP) {
+            // Mostly there are none, and then no reader has to be waited for.
+            if !self.shared.state.read().can_forget() {
                 return;
             }
+            self.shared.state.write().forget(FORGET_STEP);
         }
         let _ = self.shared.queue.push(Request::Forget);
     }
@@ -315,11 +314,7 @@ impl Pending {
             Pending::Commit { commit, .. } => drop(commit.answer.send(Err(error.clone()))),
             // The batch that it conflicts with may not exist after all, but this one was never written.
             Pending::Conflict { commit, .. } => {
-                let error = match error {
-                    CommitError::Undetermined(reason) => CommitError::Closed(reason.clone()),
-                    other => other.clone(),
-                };
-                drop(commit.answer.send(Err(error)));
+                drop(commit.answer.send(Err(stage::not_written(error.clone()))));
             }
             Pending::Relocation { answer, .. } | Pending::Retirement { answer, .. } => {
                 drop(answer.send(Err(error.clone())));

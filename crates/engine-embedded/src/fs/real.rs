@@ -1,7 +1,7 @@
 use std::fs;
 use std::io::{self, IoSliceMut};
 use std::num::NonZero;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,14 +23,7 @@ pub(crate) struct RealFs {
 impl RealFs {
     /// The directory `dir`, created if it is missing.
     pub(crate) fn new(dir: &Path) -> io::Result<RealFs> {
-        if !dir.is_dir() {
-            // Secrets are stored in it: nobody else needs to look.
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-            // The name of a directory that is lost takes everything in it along.
-            if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-                fs::File::open(parent)?.sync_all()?;
-            }
-        }
+        crate::create_data_dir(dir)?;
         Ok(RealFs { dir: dir.to_owned(), handle: fs::File::open(dir)? })
     }
 

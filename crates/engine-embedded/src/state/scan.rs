@@ -2,7 +2,7 @@ use std::cmp::Ordering;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use engine::{Direction, KeySpan};
+use engine::{Direction, KeySpan, successor};
 
 use super::State;
 use super::undo::Older;
@@ -123,12 +123,4 @@ impl State {
             }
         }
     }
-}
-
-/// The lowest key above `key`.
-fn successor(key: &[u8]) -> Bytes {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next.into()
 }

@@ -90,7 +90,8 @@ fn versions_are_kept_only_while_a_snapshot_needs_them() {
     assert_eq!(state.getter(first)(b"key").unwrap().segment, 1);
     assert_eq!(state.undo.len(), 1, "one snapshot needs one version of a key, however often it changes");
     state.close_snapshot(first);
-    assert!(!state.forget(8));
+    assert!(state.can_forget());
+    state.forget(8);
     assert_eq!(state.undo.len(), 0);
 }
 
@@ -119,4 +120,17 @@ fn a_scan_counts_what_only_older_snapshots_need() {
         assert_eq!(found, ["a", "f"]);
         assert!(steps >= 3, "six keys in {steps} steps of two");
     }
+}
+
+#[test]
+fn after_a_search_in_vain_more_has_to_die_before_the_next() {
+    let config = Config::new("unused");
+    let mut state = state(1);
+    state.total_bytes = 3 * config.segment_bytes;
+    assert!(state.wants_reclaim(&config));
+    state.found_nothing_to_rewrite();
+    state.total_bytes += config.segment_bytes / 4;
+    assert!(!state.wants_reclaim(&config));
+    state.total_bytes += 1;
+    assert!(state.wants_reclaim(&config));
 }

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -24,7 +24,7 @@ impl Undo {
     /// Keeps what the record of `key` was before the batch `seq`. When the newest open snapshot is known and
     /// the key was changed since, no snapshot would ever ask for this version.
     pub(crate) fn push(&mut self, seq: u64, key: Bytes, old: Option<Entry>, newest: Option<u64>) {
-        let versions = self.versions.entry(key.clone()).or_default();
+        let versions = self.versions.entry(key.clone()).or_insert_with(|| VecDeque::with_capacity(1));
         if let (Some((last, _)), Some(newest)) = (versions.back(), newest)
             && *last > newest
         {
@@ -42,8 +42,8 @@ impl Undo {
         version(self.versions.get(key)?, at)
     }
 
-    /// Forgets up to `steps` versions that were replaced up to the batch `horizon`. Whether some are left.
-    pub(crate) fn forget(&mut self, horizon: u64, steps: usize) -> bool {
+    /// Forgets up to `steps` versions that were replaced up to the batch `horizon`.
+    pub(crate) fn forget(&mut self, horizon: u64, steps: usize) {
         for _ in 0..steps {
             let Some(mut batch) = self.batches.first_entry().filter(|batch| *batch.key() <= horizon) else {
                 break;
@@ -52,13 +52,17 @@ impl Undo {
             if batch.get().is_empty() {
                 batch.remove();
             }
-            if let Some(versions) = self.versions.get_mut(&key) {
-                versions.pop_front();
-                if versions.is_empty() {
-                    self.versions.remove(&key);
+            if let btree_map::Entry::Occupied(mut versions) = self.versions.entry(key) {
+                versions.get_mut().pop_front();
+                if versions.get().is_empty() {
+                    versions.remove();
                 }
             }
         }
+    }
+
+    /// Whether there are versions that were replaced up to the batch `horizon`.
+    pub(crate) fn has_through(&self, horizon: u64) -> bool {
         self.batches.first_key_value().is_some_and(|(seq, _)| *seq <= horizon)
     }
 
@@ -93,9 +97,12 @@ mod tests {
         for (seq, key) in [(1, "a"), (1, "b"), (2, "a")] {
             undo.push(seq, key.into(), None, None);
         }
-        assert!(undo.forget(1, 1) && !undo.forget(1, 9));
+        undo.forget(1, 1);
+        assert!(undo.has_through(1));
+        undo.forget(1, 9);
+        assert!(!undo.has_through(1));
         assert!(undo.before(b"a", 1).is_some() && undo.before(b"b", 0).is_none());
-        assert!(!undo.forget(2, 1));
+        undo.forget(2, 1);
         assert!(undo.batches.is_empty() && undo.versions.is_empty());
     }
 }

@@ -254,7 +254,7 @@ async fn what_is_left_of_a_large_batch_is_copied_in_small_steps() {
     let after = engine.stats();
     assert_eq!(after.segments_retired, 1);
     // Of three values each: commits get their turn in between.
-    assert!(after.groups >= before.groups + 8, "{before:?} and then {after:?}");
+    assert!(after.fsyncs >= before.fsyncs + 8, "{before:?} and then {after:?}");
 }
 
 #[tokio::test]

@@ -144,11 +144,7 @@ impl Writer {
             .into_iter()
             .filter(|copy| match &copy.kind {
                 CopyKind::Put { from, .. } => {
-                    !self.overlay.contains_key(&copy.key)
-                        && state
-                            .index
-                            .get(&copy.key)
-                            .is_some_and(|entry| (entry.segment, entry.offset) == *from)
+                    !self.overlay.contains_key(&copy.key) && state.is_at(&copy.key, *from)
                 }
                 CopyKind::Deletion { .. } => true,
             })
@@ -341,7 +337,7 @@ impl Writer {
 }
 
 /// What a failure means for a batch that was not even staged.
-fn not_written(error: CommitError) -> CommitError {
+pub(super) fn not_written(error: CommitError) -> CommitError {
     match error {
         CommitError::Undetermined(reason) => CommitError::Closed(reason),
         refusal => refusal,
