@@ -183,6 +183,10 @@ async fn a_backup_that_broke_off_anywhere_is_gone_on_with_at_its_revision() {
     KvClient::new(channel.clone()).compact(compact).await.unwrap();
     let refused = failed(&backup(&address, &again, &["--resume"]));
     assert!(refused.contains("the server has compacted revision 121 while it was backed up"), "{refused}");
+    // But not for one that lacked its name alone.
+    std::fs::write(&partial, &whole).unwrap();
+    succeeded(&backup(&address, &again, &["--resume"]));
+    assert!(std::fs::read(&again).unwrap() == whole && !partial.exists());
     drop(channel);
     stop(server);
 }

@@ -29,6 +29,7 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
+use futures_util::FutureExt;
 use layout::KeySpace;
 
 use crate::config::{Problems, Source, variables_and_file};
@@ -186,19 +187,28 @@ pub fn operate(command: &OperatorCommand) -> ExitCode {
     // Opening a data directory takes two for each segment: the usual 1,024 end at 16 GiB.
     crate::raise_open_files();
     match command {
-        OperatorCommand::Backup(arguments) => backup::run(arguments),
-        OperatorCommand::Check(arguments) => check::run(arguments),
+        OperatorCommand::Backup(arguments) => block_on(backup::run(arguments), 1),
+        OperatorCommand::Check(arguments) => block_on(check::run(arguments), check::UNCHECKED),
         OperatorCommand::Completions(arguments) => console::print(&completions::script(arguments)),
         OperatorCommand::Decode(arguments) => dump::decode(arguments),
-        OperatorCommand::Dump(arguments) => dump::run(arguments),
-        OperatorCommand::Export(arguments) => export::run(arguments),
-        OperatorCommand::Import(arguments) => end(import::run(arguments)),
-        OperatorCommand::Log(arguments) => end(log::run(arguments)),
+        OperatorCommand::Dump(arguments) => block_on(dump::run(arguments), dump::UNREAD),
+        OperatorCommand::Export(arguments) => block_on(export::run(arguments), 1),
+        OperatorCommand::Import(arguments) => block_on(import::run(arguments).map(end), 1),
+        OperatorCommand::Log(arguments) => block_on(log::run(arguments).map(end), 1),
         OperatorCommand::Man(arguments) => end(man::run(arguments)),
-        OperatorCommand::Partition(arguments) => partition::run(arguments),
-        OperatorCommand::Migrate(arguments) => migrate::run(arguments),
-        OperatorCommand::Restore(arguments) => restore::run(arguments),
-        OperatorCommand::Top(arguments) => top::run(arguments),
+        OperatorCommand::Partition(arguments) => block_on(partition::run(arguments), 1),
+        OperatorCommand::Migrate(arguments) => block_on(migrate::run(arguments), 1),
+        OperatorCommand::Restore(arguments) => block_on(restore::run(arguments), 1),
+        OperatorCommand::Top(arguments) => block_on(top::run(arguments), 1),
+    }
+}
+
+/// Runs a command on a runtime of its own. Where there is none to be had, the exit code is `failed`.
+fn block_on(command: impl Future<Output = ExitCode>, failed: u8) -> ExitCode {
+    match tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build() {
+        // Boxed, so that the runtime is compiled once for all commands.
+        Ok(runtime) => runtime.block_on(command.boxed_local()),
+        Err(error) => console::complain_with(failed, &format!("the command cannot be set up: {error}")),
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::Supervisor;
 use engine::{Engine, MemoryEngine};
-use engine_embedded::{EmbeddedEngine, OpenError, Siblings};
+use engine_embedded::{EmbeddedEngine, OpenError, Siblings, create_data_dir};
 use layout::KeySpace;
 use server::{Metrics, while_waiting};
 use thiserror::Error;
@@ -153,7 +153,7 @@ async fn open_embedded(settings: engine_embedded::Config) -> Result<Arc<dyn Engi
     {
         return Err(unreadable(source).into());
     }
-    data_dir::create(&dir).map_err(|source| EngineError::DataDir { dir: dir.clone(), source })?;
+    create_data_dir(&dir).map_err(|source| EngineError::DataDir { dir: dir.clone(), source })?;
     if data_dir::is_marked(&dir).map_err(unreadable)? {
         return Err(EngineError::Unfinished { dir });
     }

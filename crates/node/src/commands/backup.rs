@@ -17,11 +17,10 @@ use serde_json::json;
 use super::OutputFormat;
 use super::bar::Bar;
 use super::client::ClientArguments;
-use super::store::runtime;
 use crate::console;
 use copy::Source;
 use failure::BackupFailure;
-use file::{Begun, Target};
+use file::{Begun, Resumed, Target};
 use previous::Previous;
 
 pub(super) const ABOUT: &str = "\
@@ -72,9 +71,8 @@ pub struct BackupArguments {
 }
 
 /// Backs up, and says what.
-pub(super) fn run(arguments: &BackupArguments) -> ExitCode {
-    let runtime = runtime().map_err(|error| BackupFailure::SetUp(error.to_string()));
-    match runtime.and_then(|runtime| runtime.block_on(backup(arguments))) {
+pub(super) async fn run(arguments: &BackupArguments) -> ExitCode {
+    match backup(arguments).await {
         Ok((file, head, totals)) => console::report(&said(&file, &head, totals, arguments.output)),
         Err(failure) => console::complain(&failure),
     }
@@ -110,7 +108,13 @@ async fn backup(arguments: &BackupArguments) -> Result<(PathBuf, Head, Totals), 
     let previous = arguments.since.as_deref().map(Previous::open).transpose()?;
     if arguments.resume {
         let target = Target::of(&arguments.to)?;
-        let begun = target.resume(previous.as_ref().map(Previous::since))?;
+        let begun = match target.resume(previous.as_ref().map(Previous::since))? {
+            Resumed::Part(begun) => begun,
+            Resumed::Whole(file, head, totals) => {
+                target.keep(file)?;
+                return Ok((target.file().to_owned(), head, totals));
+            }
+        };
         source.is_of(begun.head.cluster_id).await?;
         source.has_copied(&begun, &target).await.map_err(|failure| failure.of_resumed(&target))?;
         if let Some(previous) = &previous {

@@ -19,7 +19,7 @@ use tonic::Status;
 use super::OutputFormat;
 use super::bar::Bar;
 use super::client::{ClientFailure, ClientTlsArguments, told};
-use super::store::{StoreArguments, StoreFailure, StoreView, runtime};
+use super::store::{StoreArguments, StoreFailure, StoreView};
 use crate::console;
 
 pub(super) const ABOUT: &str = "\
@@ -53,7 +53,7 @@ Exit codes: 0 everything is as it should be, 1 there are problems, 2 it could no
 command line is wrong.";
 
 /// The store could not be checked to its end.
-const UNCHECKED: u8 = 2;
+pub(super) const UNCHECKED: u8 = 2;
 
 /// The arguments of `orlop check`.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
@@ -97,9 +97,8 @@ enum CheckCommandFailure {
 }
 
 /// Checks, and says what is wrong.
-pub(super) fn run(arguments: &CheckArguments) -> ExitCode {
-    let done = runtime().map_err(CheckCommandFailure::from).and_then(|it| it.block_on(check(arguments)));
-    match done {
+pub(super) async fn run(arguments: &CheckArguments) -> ExitCode {
+    match check(arguments).await {
         Ok(Report { problems: 0, .. }) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(failure) => console::complain_with(UNCHECKED, &failure),

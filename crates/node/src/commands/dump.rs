@@ -15,7 +15,7 @@ use layout::{KeySpace, Span};
 use model::{Key, KeyRange};
 use thiserror::Error;
 
-use super::store::{StoreArguments, StoreFailure, runtime};
+use super::store::{StoreArguments, StoreFailure};
 use crate::console;
 
 pub(super) const ABOUT: &str = "\
@@ -56,7 +56,7 @@ Example: a value of a running store
 Exit codes: 0 it was shown, 1 it cannot be read, 64 the command line is wrong.";
 
 /// The store cannot be read, or not to its end.
-const UNREAD: u8 = 2;
+pub(super) const UNREAD: u8 = 2;
 /// One read takes so many records.
 const RECORDS_PER_PAGE_MAX: usize = 256;
 /// And no further one when they have so many bytes.
@@ -129,8 +129,8 @@ enum DumpFailure {
 }
 
 /// Prints records.
-pub(super) fn run(arguments: &DumpArguments) -> ExitCode {
-    match runtime().map_err(DumpFailure::from).and_then(|it| it.block_on(dump(arguments))) {
+pub(super) async fn run(arguments: &DumpArguments) -> ExitCode {
+    match dump(arguments).await {
         Ok(0) => ExitCode::SUCCESS,
         Ok(damaged) => console::complain(&format!("{damaged} records are damaged")),
         Err(failure) => end(failure, UNREAD),

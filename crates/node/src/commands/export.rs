@@ -16,7 +16,7 @@ use snapshot::{Pieces, Writer};
 use super::OutputFormat;
 use super::bar::Bar;
 use super::new_file::NewFile;
-use super::store::{StoreArguments, runtime};
+use super::store::StoreArguments;
 use crate::console;
 use failure::ExportFailure;
 use state::{Surveyed, Values};
@@ -78,9 +78,8 @@ struct Exported {
 }
 
 /// Exports, and says what.
-pub(super) fn run(arguments: &ExportArguments) -> ExitCode {
-    let runtime = runtime().map_err(ExportFailure::from);
-    match runtime.and_then(|runtime| runtime.block_on(export(arguments))) {
+pub(super) async fn run(arguments: &ExportArguments) -> ExitCode {
+    match export(arguments).await {
         Ok(Exported { keys, leases, bytes, revision }) => {
             let file = arguments.to_snapshot.display();
             console::report(&match arguments.output {
@@ -106,7 +105,7 @@ async fn export(arguments: &ExportArguments) -> Result<Exported, ExportFailure> 
     let view = arguments.store.view().await?;
     let opened = StoredState::open(view.snapshot, view.space).await;
     let state = opened.map_err(|source| ExportFailure::Open { place: place.clone(), source })?;
-    if !view.is_alone && !state.is_whole() {
+    if !arguments.store.is_directory() && !state.is_whole() {
         return Err(ExportFailure::Served { place });
     }
     let bar = Bar::over(None);

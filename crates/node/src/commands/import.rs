@@ -14,7 +14,7 @@ use snapshot::ReadError;
 
 use super::OutputFormat;
 use super::splits::SplitArguments;
-use super::store::{StoreArguments, runtime};
+use super::store::StoreArguments;
 use crate::console;
 use failure::ImportCommandFailure;
 pub(super) use failure::MAY_BE_STORE;
@@ -75,8 +75,8 @@ pub struct ImportArguments {
 }
 
 /// Imports, and says what.
-pub(super) fn run(arguments: &ImportArguments) -> Result<(), ImportCommandFailure> {
-    let loaded = runtime()?.block_on(import(arguments))?;
+pub(super) async fn run(arguments: &ImportArguments) -> Result<(), ImportCommandFailure> {
+    let loaded = import(arguments).await?;
     let Loaded { keys, leases, revision } = loaded;
     let to = arguments.store.place();
     let said = match arguments.output {

@@ -13,7 +13,7 @@ use layout::log::{Body, LogRecord, PartitionId, Slot};
 use model::{Change, Revision};
 use partition::{LogItem, LogReader};
 
-use super::store::{StoreArguments, runtime};
+use super::store::StoreArguments;
 use crate::console;
 use failure::LogCommandFailure;
 use lines::{Line, SlotFacts};
@@ -78,8 +78,8 @@ impl LogArguments {
 }
 
 /// Prints the log. A reader that has seen enough and closes its end is no failure.
-pub(super) fn run(arguments: &LogArguments) -> Result<(), LogCommandFailure> {
-    match runtime()?.block_on(print(arguments)) {
+pub(super) async fn run(arguments: &LogArguments) -> Result<(), LogCommandFailure> {
+    match print(arguments).await {
         Err(LogCommandFailure::Print(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
     }

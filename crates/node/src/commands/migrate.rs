@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 use super::OutputFormat;
 use super::client::{ClientFailure, Flags, Servers, connected};
 use super::splits::SplitArguments;
-use super::store::{StoreArguments, StoreFailure, runtime};
+use super::store::{StoreArguments, StoreFailure};
 use crate::console;
 use failure::MigrateFailure;
 use mover::{Ended, Mover, Until};
@@ -130,9 +130,8 @@ impl SourceArguments {
 }
 
 /// Moves, and says what.
-pub(super) fn run(arguments: &MigrateArguments) -> ExitCode {
-    let runtime = runtime().map_err(MigrateFailure::from);
-    match runtime.and_then(|runtime| runtime.block_on(migrate(arguments))) {
+pub(super) async fn run(arguments: &MigrateArguments) -> ExitCode {
+    match migrate(arguments).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => console::complain(&failure.left()),
     }

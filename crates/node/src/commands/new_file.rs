@@ -35,7 +35,8 @@ impl NewFile {
     /// One that must not exist yet, in a directory that does.
     pub(super) fn new(file: PathBuf) -> Result<NewFile, NewFileFailure> {
         let new = NewFile { file };
-        match new.dir().metadata().and_then(|_| new.file.try_exists()) {
+        // One that cannot be opened cannot be synced in the end.
+        match File::open(new.dir()).and_then(|_| new.file.try_exists()) {
             Ok(false) => Ok(new),
             Ok(true) => Err(NewFileFailure::Exists(new.file)),
             Err(source) => Err(NewFileFailure::File { file: new.file, source }),

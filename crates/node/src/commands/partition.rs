@@ -15,7 +15,6 @@ use tonic::{Code, Status};
 
 use super::OutputFormat;
 use super::client::{ClientArguments, ClientFailure, is_of_the_connection, told};
-use super::store::runtime;
 use crate::console;
 
 /// For so long a command asks again while the store is unavailable: several changes of the leader.
@@ -159,11 +158,8 @@ impl From<Status> for PartitionFailure {
 }
 
 /// Does what was asked for, and says what it was.
-pub(super) fn run(arguments: &PartitionArguments) -> ExitCode {
-    let done = runtime()
-        .map_err(|error| PartitionFailure::Other(error.to_string()))
-        .and_then(|runtime| runtime.block_on(carry_out(&arguments.command)));
-    match done {
+pub(super) async fn run(arguments: &PartitionArguments) -> ExitCode {
+    match carry_out(&arguments.command).await {
         Ok(text) => console::print(&text),
         Err(failure) => console::complain(&failure),
     }

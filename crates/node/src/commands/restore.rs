@@ -18,7 +18,7 @@ use super::OutputFormat;
 use super::bar::Bar;
 use super::import::MAY_BE_STORE;
 use super::splits::SplitArguments;
-use super::store::{StoreArguments, StoreFailure, runtime};
+use super::store::{StoreArguments, StoreFailure};
 use crate::console;
 use files::{FileFailure, Files};
 
@@ -104,9 +104,8 @@ enum RestoreFailure {
 }
 
 /// Restores, and says what.
-pub(super) fn run(arguments: &RestoreArguments) -> ExitCode {
-    let runtime = runtime().map_err(RestoreFailure::from);
-    match runtime.and_then(|runtime| runtime.block_on(restore(arguments))) {
+pub(super) async fn run(arguments: &RestoreArguments) -> ExitCode {
+    match restore(arguments).await {
         Ok((checked, revision)) => console::report(&said(arguments, &checked, revision)),
         Err(failure) => console::complain(&failure),
     }
@@ -167,10 +166,10 @@ async fn restore(arguments: &RestoreArguments) -> Result<(Checked, Revision), Re
             let loaded = async {
                 let mut leases = HashSet::new();
                 while let Some(record) = files.next_record()? {
+                    bar.add(u64::from(matches!(record, Record::Key(..))));
                     load(&mut import, &mut leases, record)
                         .await
                         .map_err(|source| RestoreFailure::Import { place: place.clone(), source })?;
-                    bar.add(1);
                 }
                 import.finish(revision).await.map_err(|source| match source {
                     ImportFailure::Unclear(_) => RestoreFailure::Unclear { place: place.clone(), source },

@@ -9,7 +9,7 @@ use std::time::Duration;
 use base::SystemRandom;
 use clap::{Args, ValueEnum};
 use engine::{CommitError, Engine, FilePlace, ReadError, Snapshot, Usage, Verified};
-use engine_embedded::{EmbeddedEngine, OpenError, ReadOnlyEngine};
+use engine_embedded::{EmbeddedEngine, OpenError, ReadOnlyEngine, create_data_dir};
 #[cfg(feature = "tikv")]
 use engine_tikv::Collecting;
 use layout::KeySpace;
@@ -80,9 +80,6 @@ fn gc_lifetime(value: &str) -> Result<Duration, String> {
 /// Why a store cannot be looked at.
 #[derive(Debug, Error)]
 pub(crate) enum StoreFailure {
-    /// The process cannot do it.
-    #[error("the command cannot be set up: {0}")]
-    SetUp(std::io::Error),
     /// A server uses the directory, or it cannot be used.
     #[error("{}", of_open(.0))]
     Open(#[from] OpenError),
@@ -118,8 +115,6 @@ pub(super) struct StoreView {
     pub(super) space: KeySpace,
     /// Bytes of all records and of the files that they are in, where that is known.
     pub(super) bytes: Option<u64>,
-    /// Whether no server can use the store meanwhile.
-    pub(super) is_alone: bool,
     engine: Opened,
 }
 
@@ -280,16 +275,13 @@ impl StoreArguments {
         self.data_dir.as_deref().unwrap_or(Path::new(""))
     }
 
-    fn space(&self) -> Result<KeySpace, StoreFailure> {
-        match &self.key_prefix {
-            Some(space) => Ok(space.clone()),
-            None => super::key_space("").map_err(|reason| StoreFailure::SetUp(std::io::Error::other(reason))),
-        }
+    fn space(&self) -> KeySpace {
+        self.key_prefix.clone().unwrap_or_default()
     }
 
     /// Looks at the store as it is now. A data directory must have no server; nothing in it is changed.
     pub(super) async fn view(&self) -> Result<StoreView, StoreFailure> {
-        let space = self.space()?;
+        let space = self.space();
         match self.engine() {
             StoreEngine::Embedded => {
                 let engine = ReadOnlyEngine::open(embedded_config(self.data_dir(), &space))?;
@@ -298,7 +290,6 @@ impl StoreArguments {
                     snapshot,
                     space,
                     bytes: Some(live_bytes + total_bytes),
-                    is_alone: true,
                     engine: Opened::Embedded { engine: Box::new(engine) },
                 })
             }
@@ -307,7 +298,7 @@ impl StoreArguments {
                 let engine = self.connect(&space, Collecting::Elsewhere).await?;
                 let snapshot = engine.snapshot().await?;
                 let engine = Opened::Tikv { _engine: Box::new(engine) };
-                Ok(StoreView { snapshot, space, bytes: None, is_alone: false, engine })
+                Ok(StoreView { snapshot, space, bytes: None, engine })
             }
             #[cfg(not(feature = "tikv"))]
             StoreEngine::Tikv => Err(StoreFailure::NotBuilt),
@@ -354,7 +345,7 @@ impl StoreArguments {
             return Ok(());
         }
         let dir = self.data_dir();
-        let marked = data_dir::create(dir).and_then(|()| data_dir::mark(dir));
+        let marked = create_data_dir(dir).and_then(|()| data_dir::mark(dir));
         marked.map_err(|source| StoreFailure::DataDir { dir: dir.to_owned(), source })
     }
 
@@ -365,11 +356,11 @@ impl StoreArguments {
 
     /// The engine, for who knows what is there.
     pub(super) async fn write(&self, splits: &SplitArguments) -> Result<Founding, StoreFailure> {
-        let space = self.space()?;
+        let space = self.space();
         let engine: Arc<dyn Engine> = match self.engine() {
             StoreEngine::Embedded => {
                 let dir = self.data_dir();
-                data_dir::create(dir)
+                create_data_dir(dir)
                     .map_err(|source| StoreFailure::DataDir { dir: dir.to_owned(), source })?;
                 Arc::new(EmbeddedEngine::open(embedded_config(dir, &space))?)
             }
@@ -386,10 +377,10 @@ impl StoreArguments {
     /// Has TiKV forget old versions, as a leader does, until this is dropped. A directory needs nobody for that.
     pub(super) async fn keep_forgetting(&self) -> Infallible {
         #[cfg(feature = "tikv")]
-        if let (StoreEngine::Tikv, Ok(space)) = (self.engine(), self.space()) {
+        if !self.is_directory() {
             let lifetime = self.tikv_gc_lifetime.unwrap_or(GC_LIFETIME);
             let collect = async || -> Result<(), StoreFailure> {
-                Ok(self.connect(&space, Collecting::Here).await?.reclaim().await?)
+                Ok(self.connect(&self.space(), Collecting::Here).await?.reclaim().await?)
             };
             loop {
                 tokio::time::sleep(engine_tikv::TikvEngine::reclaim_interval(lifetime)).await;
@@ -440,12 +431,6 @@ fn is_empty(dir: &Path) -> std::io::Result<bool> {
             Ok(entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)))
         }
     }
-}
-
-/// A runtime for one command.
-pub(super) fn runtime() -> Result<tokio::runtime::Runtime, StoreFailure> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(1).enable_all().build().map_err(StoreFailure::SetUp)
 }
 
 fn of_open(error: &OpenError) -> String {

@@ -18,7 +18,6 @@ use thiserror::Error;
 
 use super::OutputFormat;
 use super::client::{ClientFailure, ClientTlsArguments};
-use super::store::{StoreFailure, runtime};
 use crate::console;
 use screen::View;
 use source::{LookFailure, Source};
@@ -70,8 +69,6 @@ pub struct TopArguments {
 #[derive(Debug, Error)]
 enum TopFailure {
     #[error(transparent)]
-    SetUp(#[from] StoreFailure),
-    #[error(transparent)]
     Client(#[from] ClientFailure),
     #[error("{url}: {source}")]
     Look { url: String, source: LookFailure },
@@ -82,9 +79,8 @@ enum TopFailure {
 }
 
 /// Shows, until it is told to stop, or once.
-pub(super) fn run(arguments: &TopArguments) -> ExitCode {
-    let done = runtime().map_err(TopFailure::from).and_then(|runtime| runtime.block_on(top(arguments)));
-    match done {
+pub(super) async fn run(arguments: &TopArguments) -> ExitCode {
+    match top(arguments).await {
         Ok(text) => console::print(&text),
         Err(failure) => console::complain(&failure),
     }

@@ -2,6 +2,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use backup::ReadError;
 use thiserror::Error;
 use tonic::{Code, Status};
 
@@ -86,6 +87,14 @@ impl BackupFailure {
         BackupFailure::Since { file: file.to_owned(), reason: reason.to_string() }
     }
 
+    /// Why the rest of the one before cannot be read. Unlike damage, an error of the disk may pass.
+    pub(super) fn of_previous(file: &Path, error: ReadError) -> BackupFailure {
+        match error {
+            ReadError::Io(source) => BackupFailure::File { file: file.to_owned(), source },
+            error => BackupFailure::since(file, &error),
+        }
+    }
+
     /// A failure before anything was added to what a backup has left.
     pub(super) fn of_resumed(self, target: &Target) -> BackupFailure {
         match self {
@@ -104,14 +113,14 @@ impl BackupFailure {
     pub(super) fn left(self, target: &Target) -> BackupFailure {
         let partial = target.partial();
         match self {
-            BackupFailure::Server(status) if status.code() == Code::OutOfRange => {
+            BackupFailure::Server(status) if is_compacted(&status) => {
                 BackupFailure::Compacted { revision: target.revision(), partial }
             }
             failure @ (BackupFailure::Server(_)
             | BackupFailure::Silent(_)
             | BackupFailure::Early
             | BackupFailure::File { .. })
-                if target.has_keys() =>
+                if target.may_have_keys() =>
             {
                 BackupFailure::BrokeOff { failure: Box::new(failure), partial }
             }
@@ -143,5 +152,22 @@ mod tests {
         assert!(matches!(failure, BackupFailure::Resume { .. }), "{failure}");
         let failure = resumed("etcdserver: mvcc: required revision has been compacted");
         assert!(matches!(failure, BackupFailure::Compacted { .. }), "{failure}");
+    }
+
+    #[test]
+    fn while_neither_file_can_be_read_what_was_written_is_kept() {
+        let temp = tempfile::tempdir().unwrap();
+        let target = Target::of(&temp.path().join("a.backup")).unwrap();
+        // It can be opened and deleted, but not read.
+        std::os::unix::fs::symlink(temp.path(), target.partial()).unwrap();
+        let unread =
+            BackupFailure::of_previous(Path::new("before"), ReadError::Io(io::ErrorKind::TimedOut.into()));
+        for failure in [unread, BackupFailure::Server(Status::out_of_range("message too large"))] {
+            let failure = failure.left(&target);
+            assert!(
+                matches!(failure, BackupFailure::BrokeOff { .. }) && target.partial().exists(),
+                "{failure}"
+            );
+        }
     }
 }

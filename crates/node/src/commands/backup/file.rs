@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use backup::{Head, ReadError, Reader, Since, WriteError, Writer};
+use backup::{Head, ReadError, Reader, Since, Totals, WriteError, Writer};
 use proto::mvccpb::KeyValue;
 
 use super::failure::BackupFailure;
@@ -24,6 +24,13 @@ pub(super) struct Begun {
     pub(super) head: Head,
     pub(super) writer: Writer<File>,
     pub(super) keys: u64,
+}
+
+/// What a backup that broke off has left.
+pub(super) enum Resumed {
+    /// It lacks its name alone.
+    Whole(File, Head, Totals),
+    Part(Begun),
 }
 
 impl Begun {
@@ -93,7 +100,7 @@ impl Target {
 
     /// Goes on with what is there, if it was begun in the same way: its whole blocks are checked, and what is behind them is cut
     /// off.
-    pub(super) fn resume(&self, since: Option<Since>) -> Result<Begun, BackupFailure> {
+    pub(super) fn resume(&self, since: Option<Since>) -> Result<Resumed, BackupFailure> {
         let mut file = self.file.reopen()?;
         // What is there is durable in the end, also where an fsync has failed before.
         let mut reader =
@@ -104,26 +111,30 @@ impl Target {
             let begun = begun.unwrap_or_else(|| "without --since".to_owned());
             return Err(BackupFailure::BegunOtherwise { partial: self.partial(), begun });
         }
-        loop {
+        let is_whole = loop {
             match reader.next_entry() {
                 Ok(Some(_)) => {}
+                Ok(None) => break true,
                 // The last block may be torn. One that is damaged further up ends what is believed, too.
-                Ok(None) | Err(ReadError::CutOff { .. } | ReadError::Damaged { .. }) => break,
+                Err(ReadError::CutOff { .. } | ReadError::Damaged { .. }) => break false,
                 Err(error) => return Err(self.not_resumed(error)),
             }
-        }
+        };
         let (head, left) = (reader.head().clone(), reader.left().clone());
         self.revision.set(head.revision);
+        drop(reader);
+        if is_whole {
+            return Ok(Resumed::Whole(file, head, left.totals));
+        }
         if left.last_key.is_empty() {
             let reason = "it broke off before the first keys".to_owned();
             return Err(BackupFailure::Resume { partial: self.partial(), reason });
         }
-        drop(reader);
         file.set_len(left.len)
             .and_then(|()| file.seek(SeekFrom::Start(left.len)))
             .map_err(|e| self.failure(e))?;
         let writer = Writer::resume(file, &head, &left);
-        Ok(Begun { head, writer, keys: left.totals.keys })
+        Ok(Resumed::Part(Begun { head, writer, keys: left.totals.keys }))
     }
 
     fn not_resumed(&self, error: ReadError) -> BackupFailure {
@@ -134,16 +145,17 @@ impl Target {
         }
     }
 
-    /// Whether [`Target::resume`] has something to go on with: a whole block with keys.
-    pub(super) fn has_keys(&self) -> bool {
-        let Ok(file) = File::open(self.partial()) else { return false };
-        let Ok(mut reader) = Reader::open(BufReader::new(file)) else { return false };
-        while let Ok(Some(_)) = reader.next_entry() {
-            if !reader.left().last_key.is_empty() {
-                return true;
-            }
-        }
-        false
+    /// Whether [`Target::resume`] may have something to go on with: a whole block with keys, or what cannot be read just now.
+    pub(super) fn may_have_keys(&self) -> bool {
+        let has_keys = || {
+            let mut reader =
+                Reader::open(BufReader::new(File::open(self.partial()).map_err(ReadError::Io)?))?;
+            while reader.left().last_key.is_empty() && reader.next_entry()?.is_some() {}
+            Ok(!reader.left().last_key.is_empty())
+        };
+        has_keys().unwrap_or_else(
+            |error| matches!(error, ReadError::Io(error) if error.kind() != io::ErrorKind::NotFound),
+        )
     }
 
     /// Makes the whole file durable, and gives it its name, which must still be free.

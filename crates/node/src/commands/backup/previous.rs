@@ -57,7 +57,7 @@ impl Previous {
     pub(super) fn has(&mut self, unchanged: &KeyValue) -> Result<(), BackupFailure> {
         let key = Key::new(unchanged.key.clone());
         let key = key.map_err(|_| BackupFailure::Refused("a key without a byte"))?;
-        let found = self.keys.find(&key).map_err(|error| BackupFailure::since(&self.file, &error))?;
+        let found = self.keys.find(&key).map_err(|error| BackupFailure::of_previous(&self.file, error))?;
         let written = match found {
             Some(Entry::Whole(Record::Key(_, meta, _))) => Some(meta.mod_revision),
             Some(Entry::Kept(_, revision)) => Some(revision),
@@ -75,6 +75,6 @@ impl Previous {
 
     /// Reads the rest: what goes on from a damaged backup is worth nothing.
     pub(super) fn finish(&mut self) -> Result<(), BackupFailure> {
-        self.keys.finish().map_err(|error| BackupFailure::since(&self.file, &error))
+        self.keys.finish().map_err(|error| BackupFailure::of_previous(&self.file, error))
     }
 }
