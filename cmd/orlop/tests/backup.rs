@@ -185,6 +185,8 @@ async fn a_backup_that_broke_off_anywhere_is_gone_on_with_at_its_revision() {
     assert!(refused.contains("the server has compacted revision 121 while it was backed up"), "{refused}");
     // But not for one that lacked its name alone.
     std::fs::write(&partial, &whole).unwrap();
+    let (_other, elsewhere, _) = start(&temp.path().join("other")).await;
+    assert!(failed(&backup(&elsewhere, &again, &["--resume"])).contains("begun from another store"));
     succeeded(&backup(&address, &again, &["--resume"]));
     assert!(std::fs::read(&again).unwrap() == whole && !partial.exists());
     drop(channel);

@@ -111,6 +111,7 @@ async fn backup(arguments: &BackupArguments) -> Result<(PathBuf, Head, Totals), 
         let begun = match target.resume(previous.as_ref().map(Previous::since))? {
             Resumed::Part(begun) => begun,
             Resumed::Whole(file, head, totals) => {
+                source.is_of(head.cluster_id).await?;
                 target.keep(file)?;
                 return Ok((target.file().to_owned(), head, totals));
             }
