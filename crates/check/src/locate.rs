@@ -2,7 +2,7 @@
 //! object of a change that is kept: slow, and only for a store that is damaged.
 
 use bytes::Bytes;
-use engine::{Direction, KeySpan, ReadError, Scan};
+use engine::{ReadError, Scan};
 use layout::log::{Body, Slot};
 use layout::object::{Object, meta_of};
 use model::{Change, ChangeKind, KeyRange, Revision};
@@ -150,20 +150,12 @@ impl Checking<'_> {
     async fn find(&self, version: &Version, log: &UserLogs) -> Result<Found, ReadError> {
         let (partition, slot) = log.slot_before(&version.key, version.revision);
         let span = self.space.log_span(partition, slot);
-        let mut rest = Some(KeySpan::from(span));
-        while let Some(span) = rest {
-            let scan = Scan {
-                span,
-                direction: Direction::Forward,
-                records_max: SLOTS_PER_LOOK_MAX,
-                bytes_max: BYTES_PER_LOOK,
-                values: true,
-            };
-            let page = match self.snapshot.scan(&scan).await {
-                Err(ReadError::Corrupt(_)) => return Ok(Found::Unreadable),
-                page => page?,
-            };
-            for (key, value) in &page.records {
+        let mut pages = Scan::forward(span, SLOTS_PER_LOOK_MAX, BYTES_PER_LOOK).pages();
+        while let Some(page) = pages.next(self.snapshot).await.transpose() {
+            if let Err(ReadError::Corrupt(_)) = page {
+                return Ok(Found::Unreadable);
+            }
+            for (key, value) in &page? {
                 // The slot may be the one that cannot be read.
                 let Ok(record) = self.space.decode_log(key, value) else { return Ok(Found::Unreadable) };
                 let passed = record.revision >= version.revision;
@@ -178,7 +170,6 @@ impl Checking<'_> {
                     }
                 }
             }
-            rest = page.next;
         }
         Ok(Found::Nothing)
     }

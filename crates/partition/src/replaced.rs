@@ -2,7 +2,7 @@
 //! it goes when somebody asks for all the space that there is. Else a store that is full could stay so: to compact further takes
 //! a newer revision, and that takes a write.
 
-use engine::{Batch, BatchClass, CommitError, KeySpan, Scan, Write};
+use engine::{Batch, BatchClass, CommitError, Scan, Write};
 use layout::log::{Body, PartitionId};
 use model::Revision;
 
@@ -25,18 +25,14 @@ impl Shared {
         let snapshot = self.engine.snapshot().await?;
         let reclaimed = reclaimed_of(snapshot.as_ref(), &self.space, partition).await?;
         let span = self.space.log_span(partition, reclaimed.changes_through.next());
-        let mut rest = Some(KeySpan::from(span));
-        while let Some(span) = rest {
-            let scan = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX);
-            let page = snapshot.scan(&scan).await?;
-            rest = page.next;
+        let mut pages = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX).pages();
+        while let Some(page) = pages.next(snapshot.as_ref()).await? {
             // Of the whole page together: on TiKV a commit for each slot would take minutes.
             let mut deletes = Vec::new();
-            for (key, value) in page.records {
+            for (key, value) in page {
                 let Body::Changes(changes) = self.space.decode_log(&key, &value)?.body else { continue };
                 if changes.first().is_some_and(|first| first.revision > compacted) {
-                    rest = None;
-                    break;
+                    return self.delete_all(deletes).await;
                 }
                 let replaced = changes
                     .iter()
