@@ -130,7 +130,7 @@ impl Assignments {
         let tenures = known.tenures.clone();
         let before = self.inner.members.lock().insert(member.0, known);
         if let Some(before) = before {
-            // It has given everything back before it began this line, and this process may never hear the end of that one.
+            // It has given that line up, and this process may never hear its end.
             before.tenures.lock().clear();
         }
         let stopping = self.office().map(|office| office.opening.world.supervisor.shutdown().clone());

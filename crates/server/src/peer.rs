@@ -192,8 +192,8 @@ impl Peers {
         supervisor.spawn("follow", TaskKind::Essential, following.run(drained.clone()));
         if spreads {
             let (store, clock, own) = (store.clone(), clock.clone(), own.clone());
-            let owning =
-                own::Owning { store, link, clock, cluster_id, own, asks: metrics.revision_asks.clone() };
+            let (asks, drained) = (metrics.revision_asks.clone(), drained.clone());
+            let owning = own::Owning { store, link, clock, cluster_id, own, asks, drained };
             supervisor.spawn("owning", TaskKind::Essential, owning.run(shutdown.clone()));
         }
 

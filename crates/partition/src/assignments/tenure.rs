@@ -264,6 +264,11 @@ impl Assigned {
         let (mut taker, mut first) = (0, newest);
         if count > 0 {
             let numbers = office.numbering.lend(count).await;
+            if self.heard.is_closed() {
+                // Else all above them would wait until the partition is taken back.
+                office.numbering.came_to_nothing(numbers);
+                return Err("its line has ended".to_owned());
+            }
             (taker, first) = (numbers.taker, numbers.first);
             open.numbers.insert(taker, (numbers, office.now()));
         }

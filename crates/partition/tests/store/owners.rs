@@ -481,6 +481,26 @@ async fn however_often_it_is_tried_a_partition_is_taken_back_at_the_next_epoch()
 }
 
 #[tokio::test]
+async fn no_revisions_are_lent_over_a_line_that_has_ended() {
+    let clock = Arc::<ManualClock>::default();
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let settings = Settings { partitions: PartitionMap::split_at(&[key("m")]).unwrap(), ..retentive() };
+    let leader = Store::open(world(engine.clone(), clock.clone(), 1), settings).await.unwrap();
+    let taking_back = engine.hold_next_commit();
+    let lent = over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, _| {
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        says.send(FromOwner::Take(tenure, 1, 1, Vec::new())).unwrap();
+    });
+    tokio::join!(lent, async {
+        taking_back.reached().await;
+        let elsewhere = leader.keys.txn(put("z", "x")).await.unwrap();
+        settle().await;
+        assert_eq!(leader.keys.published(), elsewhere.revision);
+        taking_back.release();
+    });
+}
+
+#[tokio::test]
 async fn an_owner_without_keys_of_a_lease_hears_nothing_of_its_end() {
     let leader = leader_on(Arc::default()).await;
     leader.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();

@@ -214,7 +214,7 @@ impl Balance {
             warn!(
                 place, writes_per_sec, keys, %border,
                 "a partition should be split, because {because}, but there are {SPLITS_PER_SERVER_MAX} or more for each server \
-                 already: add servers, or use `orlop partition split`"
+                 that can own some: add servers, or use `orlop partition split`"
             );
         }
         SPLIT_AGAIN_AFTER

@@ -37,15 +37,8 @@ pub(crate) struct Owning {
     pub(crate) own: Member,
     /// How often the leader was asked for revisions.
     pub(crate) asks: Counter,
-}
-
-/// What became of a stream.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Ended {
-    /// Nothing was owned over it, or the leader hears of its end.
-    InOrder,
-    /// Perhaps at this end alone.
-    Broken,
+    /// Until then there is a link, also while this process stops.
+    pub(crate) drained: Shutdown,
 }
 
 impl Owning {
@@ -53,21 +46,12 @@ impl Owning {
     pub(crate) async fn run(self, shutdown: Shutdown) {
         let mut leading = self.store.leading();
         let link = self.link.clone();
-        // The leader that may not have heard the end of the last stream.
-        let mut untold: Option<Peer> = None;
         while !shutdown.has_begun() && !*leading.borrow_and_update() {
-            if let Some(connection) = link.connection() {
-                let leader = Peer::clone(&connection.peer);
-                let is_told = untold.as_ref() != Some(&leader)
-                    || shutdown.or(self.give_all_back(connection.clone())).await.unwrap_or(false);
-                untold.take_if(|_| is_told);
-                // Nobody writes a partition while its new owner reads what it has missed: after a start, seconds of it.
-                if is_told
-                    && shutdown.or(self.store.keeps_up(BEHIND_TIME_MAX)).await.unwrap_or(false)
-                    && self.own_over(connection).await == Ended::Broken
-                {
-                    untold = Some(leader);
-                }
+            // Nobody writes a partition while its new owner reads what it has missed: after a start, seconds of it.
+            if let Some(connection) = link.connection()
+                && shutdown.or(self.store.keeps_up(BEHIND_TIME_MAX)).await.unwrap_or(false)
+            {
+                self.own_over(connection).await;
             }
             let pause = async {
                 tokio::select! {
@@ -81,43 +65,25 @@ impl Owning {
         }
     }
 
-    /// Begins a stream and ends it, with which the leader ends the one before. Whether the leader took it.
-    ///
-    /// It cannot wait until this process keeps up: nothing is published above a batch of which the leader hears no more.
-    async fn give_all_back(&self, connection: Connection) -> bool {
-        let (_, nothing) = mpsc::unbounded_channel();
-        let Ok(mut answers) = self.begin(connection, nothing).await else { return false };
-        // If it were served after the next one, it would end that.
-        let served = async { while let Ok(Some(_)) = answers.message().await {} };
-        before(self.clock.as_ref(), self.clock.now() + BEGIN_TIME_MAX, served).await;
-        true
-    }
-
     /// Owns what the leader at the other end assigns, until the stream ends, or there is another leader.
-    async fn own_over(&self, connection: Connection) -> Ended {
+    async fn own_over(&self, connection: Connection) {
         let leader = connection.peer.name.clone();
         let (to_leader, from_here) = mpsc::unbounded_channel();
         let mut answers = match self.begin(connection.clone(), from_here).await {
             Ok(answers) => answers,
-            Err(reason) => {
-                debug!(leader, reason, "the leader assigns nothing");
-                return Ended::InOrder;
-            }
+            Err(reason) => return debug!(leader, reason, "the leader assigns nothing"),
         };
         let (to_here, from_leader) = mpsc::unbounded_channel();
         let mut to_here = Some(to_here);
         let mut owning = pin!(self.store.own(from_leader, to_leader));
-        let (mut link, mut ended) = (self.link.clone(), Ended::InOrder);
+        let mut link = self.link.clone();
         loop {
             let message = tokio::select! {
                 biased;
                 // Not before everything is given back, whatever else ends.
-                () = &mut owning => return ended,
+                () = &mut owning => return,
                 () = link.changed(), if to_here.is_some() => match link.connection() {
-                    Some(now) if now.id != connection.id => {
-                        ended = Ended::Broken;
-                        None
-                    }
+                    Some(now) if now.id != connection.id => break,
                     // A leader that stops takes nothing new, but still hears what became of the last batches, and says so.
                     // One that is gone ends the stream.
                     _ => continue,
@@ -127,8 +93,7 @@ impl Owning {
                     Ok(None) => None,
                     Err(status) => {
                         info!(leader, error = %status, "the leader assigns nothing any more");
-                        ended = Ended::Broken;
-                        None
+                        break;
                     }
                 },
             };
@@ -138,6 +103,32 @@ impl Owning {
                 _ => to_here = None,
             }
         }
+        drop((to_here, answers));
+        let _ = tokio::join!(owning, self.drained.or(self.tell_of_break(&connection.peer)));
+    }
+
+    /// Tells `leader`, while it leads, that the stream is over: it may have broken at this end alone. Any new stream says that.
+    ///
+    /// It cannot wait until this process keeps up: nothing is published above a batch of which the leader hears no more.
+    async fn tell_of_break(&self, leader: &Peer) {
+        let mut link = self.link.clone();
+        while !*self.store.leading().borrow() {
+            if let Some(connection) = link.connection()
+                && (*connection.peer != *leader || self.begin_and_end(connection).await.is_ok())
+            {
+                return;
+            }
+            before(self.clock.as_ref(), self.clock.now() + AGAIN_AFTER, link.changed()).await;
+        }
+    }
+
+    async fn begin_and_end(&self, connection: Connection) -> Result<(), String> {
+        let (_, nothing) = mpsc::unbounded_channel();
+        let mut answers = self.begin(connection, nothing).await?;
+        // If it were served after the next one, it would end that.
+        let served = async { while let Ok(Some(_)) = answers.message().await {} };
+        before(self.clock.as_ref(), self.clock.now() + BEGIN_TIME_MAX, served).await;
+        Ok(())
     }
 
     async fn begin(

@@ -532,23 +532,16 @@ impl Authority for HeldUp {
 }
 
 #[tokio::test]
-async fn an_owner_whose_stream_broke_tells_the_leader_though_it_does_not_keep_up() {
-    let Follows { following, clock: time, mut asked, _leader, _candidate, .. } =
-        Follows::new(Revision::FIRST).await;
-    let Following { store, mut link, clock, cluster_id, own, .. } = following;
+async fn an_owner_whose_stream_broke_tells_the_leader_though_it_is_behind_and_stops() {
+    let Follows { following, mut asked, _leader, _candidate, .. } = Follows::new(Revision::FIRST).await;
+    let Following { store, mut link, clock, cluster_id, own, drained, .. } = following;
     link.changed().await;
     store.ask_through(Arc::new(HeldUp::default()));
-    let owning = Owning { store, link, clock, cluster_id, own, asks: Default::default() };
-    let begins_twice = async {
+    let owning = Owning { store, link, clock, cluster_id, own, asks: Default::default(), drained };
+    let stop = Shutdown::new();
+    tokio::join!(owning.run(stop.clone()), async {
         asked.recv().await.unwrap();
-        while asked.try_recv().is_err() {
-            assert!(time.now() < 1000 * STEP, "the leader still waits");
-            time.advance(STEP / 100);
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::select! {
-        () = owning.run(Shutdown::new()) => panic!("it has ended"),
-        () = begins_twice => {}
-    }
+        stop.begin();
+    });
+    assert!(asked.try_recv().is_ok(), "a second stream was begun");
 }
