@@ -23,6 +23,8 @@ pub use outages::Outages;
 const BEATS_PER_LEASE: u32 = 4;
 /// How often a candidate looks at the log during the silence that it waits for.
 const LOOKS_PER_LEASE: u32 = 20;
+/// However long its own lease is: others may have a short one, and lead one after the other in seconds.
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// How the processes that share an engine agree on who owns the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +42,7 @@ impl LeaderLease {
 
     /// How long to wait from one look at the log to the next.
     pub(crate) fn look(self) -> Duration {
-        self.length / LOOKS_PER_LEASE
+        (self.length / LOOKS_PER_LEASE).min(LOOK_PAUSE_MAX)
     }
 }
 

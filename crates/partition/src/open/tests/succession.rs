@@ -219,3 +219,30 @@ async fn nothing_is_inherited_of_a_log_that_has_gone_on_behind_the_takeover() {
         "R2"
     );
 }
+
+const LONG: Option<LeaderLease> = Some(LeaderLease { length: Duration::from_secs(600) });
+
+#[tokio::test]
+async fn who_has_a_long_lease_does_not_miss_a_short_vacancy() {
+    let engine = Arc::<Troubled>::default();
+    let leader = Store::open(engine.world(1), leased()).await.unwrap();
+    let mut next = pin!(Store::open(engine.world(2), Settings { leader_lease: LONG, ..leased() }));
+    assert!(engine.within(LEASE.beat(), &mut next).await.is_none());
+    leader.system.give_up();
+    engine.within(LEASE.length, next).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_long_lease_that_was_given_up_is_not_waited_for_when_the_next_dies_in_its_takeover() {
+    let engine = Arc::<Troubled>::default();
+    let leader = leader_on(engine.clone(), LONG).await;
+    let mut third = Box::pin(Store::open(engine.world(3), leased()));
+    assert!(engine.within(LEASE.beat(), &mut third).await.is_none());
+    let way = Arc::new(FaultEngine::new(engine.clone()));
+    let takeover = way.hold_next_answer();
+    leader.system.give_up();
+    let dies = Store::open(World { engine: way, ..engine.world(2) }, leased());
+    assert!(engine.within(LEASE.beat(), dies).await.is_none());
+    takeover.reached().await;
+    assert_eq!(engine.within(2 * LEASE.length, third).await.unwrap().unwrap().term(), 3);
+}
