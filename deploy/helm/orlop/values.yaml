@@ -36,6 +36,7 @@ tls:
     secretName: ""
   # Between the servers. The certificate has to be for *.<name>-peers.<namespace>.svc.<clusterDomain>, good for servers
   # and for clients, and ca.crt has to sign those of the servers and nothing else.
+  # A server without one cannot follow a leader with one: after changing `enabled`, delete all pods at once.
   peer:
     enabled: true
     # <name>-peer-tls, when empty.
