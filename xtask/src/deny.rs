@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::context::{Context, run};
+use crate::context::{Context, output, run};
 
 /// One version, so that the checks are the same everywhere.
 const VERSION: &str = "0.19.0";
@@ -22,9 +22,12 @@ pub(crate) fn step(context: &Context) -> Result<(), String> {
 fn install(context: &Context) -> Result<PathBuf, String> {
     let home = context.tool(&format!("cargo-deny-{VERSION}"));
     let program = home.join("bin").join("cargo-deny");
-    if !program.is_file()
-        && let Err(reason) = download(&home)
-    {
+    if output(Command::new(&program).arg("--version")).is_ok() {
+        return Ok(program);
+    }
+    // What a try that broke off has left, if anything.
+    let _ = fs::remove_dir_all(&home);
+    if let Err(reason) = download(&home) {
         println!("building cargo-deny {VERSION}, as {reason}");
         build(context, &home)?;
     }
@@ -44,6 +47,6 @@ fn build(context: &Context, home: &Path) -> Result<(), String> {
         ["install", "cargo-deny", "--version", VERSION, "--locked", "--no-default-features", "--debug"];
     // Not among the project's own results: it has other versions of the same crates.
     let mut command = context.cargo(&args);
-    run(command.arg("--root").arg(home).env("CARGO_TARGET_DIR", &build))?;
+    run(command.args(["--force", "--root"]).arg(home).env("CARGO_TARGET_DIR", &build))?;
     fs::remove_dir_all(&build).map_err(|error| format!("removing {}: {error}", build.display()))
 }
