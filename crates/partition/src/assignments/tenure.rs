@@ -213,7 +213,7 @@ impl Assigned {
         match message {
             FromOwner::Take(_, request, count, leases) => {
                 let granted = self.grant(office, open, count, leases).await;
-                if granted.is_err() {
+                if granted.is_err() && !self.heard.is_closed() {
                     // The owner gives the partition up. While the lease has lapsed the next one would do so as well.
                     self.note_fetched();
                 }

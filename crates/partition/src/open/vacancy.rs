@@ -154,7 +154,8 @@ impl Opening {
         if free || is_planted(PlantedBug::ImpatientCandidate) {
             return Ok(Some((slot, record)));
         }
-        // Who has taken over has no lease before its first heartbeat, and that of the leader before is over.
+        // Who has taken over has no lease before its first heartbeat, and that of the leader before is over. Or a later leader
+        // is named already: then the next slot is taken.
         let lease = self.leadership.lease().filter(|_| record.epoch.0 > self.role.term()).unwrap_or(lease);
         match seen {
             Some(silence) if silence.after == slot => {

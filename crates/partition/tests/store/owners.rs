@@ -498,6 +498,7 @@ async fn no_revisions_are_lent_over_a_line_that_has_ended() {
         assert_eq!(leader.keys.published(), elsewhere.revision);
         taking_back.release();
     });
+    assert_eq!(leader.assignments().fetched(0), 0, "the partition is not to blame");
 }
 
 #[tokio::test]
