@@ -99,12 +99,12 @@ impl Fuzz<'_> {
         // has it already.
         let (selection, directory): (&[&str], _) = match is_optimized {
             true => (&["--release", "--package", "orlop", "--package", "fuzz"], "release"),
-            // With an example, it has the features that the unit tests have asked for.
-            false => (&["--workspace", "--example", "descriptors"], "debug"),
+            false => (&["--workspace"], "debug"),
         };
         let fuzz = Fuzz { context, programs: context.target.join(directory) };
         let mut cargo = context.cargo(&["build", "--locked", "--quiet", "--features", "fuzz/libfuzzer"]);
-        cargo.args(selection).args(["--bin", SELF_TEST]);
+        // With an example among them, what they are built on has the same features as for the unit tests.
+        cargo.args(selection).args(["--example", SELF_TEST]);
         for target in fuzz.targets()? {
             cargo.args(["--bin", &target]);
         }
@@ -124,7 +124,10 @@ impl Fuzz<'_> {
     }
 
     fn program(&self, target: &str) -> PathBuf {
-        self.programs.join(target)
+        match target {
+            SELF_TEST => self.programs.join("examples").join(target),
+            _ => self.programs.join(target),
+        }
     }
 
     fn corpus(&self, target: &str) -> PathBuf {
