@@ -168,7 +168,7 @@ func (f *faults) intercept(
 		}
 		return response, err
 	case stranger:
-		if clusterOf(request) != 0 {
+		if contextOf(request).GetClusterId() != 0 {
 			return nil, errOtherCluster
 		}
 		return emptyResponse(info.Server, method), nil

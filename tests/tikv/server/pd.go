@@ -4,7 +4,6 @@ import (
 	"context"
 	"math/rand/v2"
 
-	"github.com/pingcap/kvproto/pkg/kvrpcpb"
 	"github.com/pingcap/kvproto/pkg/metapb"
 	"github.com/pingcap/kvproto/pkg/pdpb"
 	"github.com/tikv/pd/client/clients/router"
@@ -18,17 +17,9 @@ var clusterID = rand.Uint64() | 1
 // errOtherCluster has the code with which TiKV refuses a request that names another cluster than its own.
 var errOtherCluster = status.Error(codes.InvalidArgument, "this store is of another cluster")
 
-// clusterOf is the cluster that a request to a store names, or 0.
-func clusterOf(request any) uint64 {
-	if toStore, ok := request.(interface{ GetContext() *kvrpcpb.Context }); ok {
-		return toStore.GetContext().GetClusterId()
-	}
-	return 0
-}
-
 // checkCluster refuses, as PD and TiKV do, a request that is meant for another cluster.
 func checkCluster(request any) error {
-	if meant := clusterOf(request); meant != 0 && meant != clusterID {
+	if meant := contextOf(request).GetClusterId(); meant != 0 && meant != clusterID {
 		return errOtherCluster
 	}
 	toPD, isToPD := request.(interface{ GetHeader() *pdpb.RequestHeader })

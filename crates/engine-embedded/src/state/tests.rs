@@ -92,6 +92,7 @@ fn versions_are_kept_only_while_a_snapshot_needs_them() {
     state.close_snapshot(first);
     assert!(state.can_forget());
     state.forget(8);
+    assert!(!state.can_forget());
     assert_eq!(state.undo.len(), 0);
 }
 
