@@ -74,8 +74,8 @@ impl Backend {
         }
     }
 
-    /// Waits for the turn of a call that goes over many keys, and for its client to have room: see [`Caller::begin_list`]. Another server
-    /// takes its answers at once.
+    /// Waits for the turn of a call that goes over many keys, and for its client to have room: see [`Caller::begin_list`]. What another
+    /// server has not taken yet is bounded by [`Turns::answer`] alone.
     pub(crate) async fn begin_list<'a>(
         &self,
         extensions: &'a Extensions,

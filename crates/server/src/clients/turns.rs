@@ -21,7 +21,7 @@ const PAGE_READS_MAX: usize = 256;
 const PIECES_AHEAD_MAX: usize = 32;
 /// An answer with fewer bytes of values is made without a turn.
 const LARGE_ANSWER_BYTES_MIN: usize = 16 << 10;
-/// The larger ones to transactions and reads of one key have so many together, until they are sent; or there is only one.
+/// The larger ones to transactions, reads of one key and questions about leases have so many together, until they are sent; or there is only one.
 const LARGE_ANSWERS_BYTES_MAX: u32 = 64 << 20;
 /// A transaction with no more conditions and operations than these needs no room for them.
 const FEW_OPERATIONS_MAX: usize = 64;

@@ -8,8 +8,8 @@ const FORWARDED: [&str; 15] = [
     COMPACT,
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseRevoke",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
+    TIME_TO_LIVE,
+    LEASES,
     KEEP_ALIVE,
     "/etcdserverpb.Maintenance/Alarm",
     SNAPSHOT,
@@ -22,6 +22,10 @@ const FORWARDED: [&str; 15] = [
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+/// May list all keys of a lease.
+pub(crate) const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
+/// Lists all leases.
+pub(crate) const LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 /// A stream between members on which partitions are assigned.
 pub(crate) const OWN: &str = "/orlop.peer.v1.Peer/Own";
 /// A stream between members of what is published.
@@ -53,6 +57,11 @@ pub(crate) fn forwarded_service(path: &str) -> Option<&'static str> {
 /// Whether a call changes keys, which may have another owner than the leader.
 pub(crate) fn is_keyed(path: &str) -> bool {
     [PUT, DELETE_RANGE, TXN].contains(&path)
+}
+
+/// Whether the one answer to a forwarded call can grow with the store.
+pub(crate) fn may_bring_much(path: &str) -> bool {
+    is_keyed(path) || [TIME_TO_LIVE, LEASES].contains(&path)
 }
 
 /// Whether a call between members lasts for as long as they like.

@@ -5,7 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures_util::TryFutureExt;
 use http::{Request, Response};
+use http_body_util::BodyExt;
 use proto::operator::checks_server::ChecksServer;
 use proto::operator::partitions_server::PartitionsServer;
 use proto::service::auth_server::AuthServer;
@@ -20,6 +22,7 @@ use tonic_health::server::{HealthReporter, HealthService};
 
 use super::direct::DirectKv;
 use crate::backend::Backend;
+use crate::clients::AnswerRoom;
 use crate::peer::forward::CarriesOut;
 use crate::rpc::auth::AuthService;
 use crate::rpc::check::ChecksService;
@@ -71,7 +74,7 @@ impl Services {
         match service {
             "etcdserverpb.KV" => self.kv.call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
-            "etcdserverpb.Lease" => self.lease.clone().call(request),
+            "etcdserverpb.Lease" => Box::pin(self.lease.clone().call(request).map_ok(keeping_room)),
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),
             "etcdserverpb.Cluster" => self.cluster.clone().call(request),
             "etcdserverpb.Auth" => self.auth.clone().call(request),
@@ -88,6 +91,14 @@ impl CarriesOut for Services {
     async fn carry_out(&self, service: &str, request: Request<Body>) -> Response<Body> {
         answered(self.call(service, request).await)
     }
+}
+
+/// Has what a generated server encodes take the room that was waited for, until it is sent.
+fn keeping_room(mut response: Response<Body>) -> Response<Body> {
+    let Some(room) = response.extensions_mut().remove::<AnswerRoom>() else { return response };
+    response.map(|body| {
+        Body::new(body.map_frame(move |frame| frame.map_data(|data| room.clone().taken_by(data))))
+    })
 }
 
 /// What came of a call that always has an answer.
@@ -113,4 +124,50 @@ fn reflection() -> tonic::service::Routes {
     let v1alpha =
         configured().build_v1alpha().expect(readable).max_decoding_message_size(REFLECTION_BYTES_MAX);
     tonic::service::Routes::new(v1).add_service(v1alpha).prepare()
+}
+
+#[cfg(test)]
+mod tests {
+    use base::ManualClock;
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+    use http_body_util::Full;
+    use prost::Message;
+    use proto::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest};
+
+    use super::*;
+    use crate::clients::Turns;
+    use crate::grpc::paths::{LEASES, PUT, TIME_TO_LIVE, forwarded_service};
+    use crate::serve::tests::server;
+
+    /// The answer to a call of another server, as its connection would hold it.
+    async fn unsent(services: &Services, turns: &Arc<Turns>, path: &str, message: impl Message) -> Bytes {
+        let body = Body::new(Full::new(proto::codec::framed(&message).unwrap()));
+        let request = Request::post(path).extension(turns.clone()).body(body).unwrap();
+        let mut answer = services.carry_out(forwarded_service(path).unwrap(), request).await;
+        answer.frame().await.unwrap().unwrap().into_data().unwrap()
+    }
+
+    #[tokio::test]
+    async fn lists_of_leases_and_of_their_keys_take_room_until_they_are_sent() {
+        let server = server(ManualClock::default()).await;
+        let (services, turns) =
+            (Services::new(&server.shared.backend, &HealthReporter::new()), Arc::default());
+        for number in 0..1500 {
+            let grant = LeaseGrantRequest { id: i64::MAX - number, ttl: 60 };
+            unsent(&services, &turns, "/etcdserverpb.Lease/LeaseGrant", grant).await;
+            let put =
+                PutRequest { key: format!("{number:20}").into(), lease: i64::MAX, ..PutRequest::default() };
+            unsent(&services, &turns, PUT, put).await;
+        }
+        let all_is_free = || turns.answer(usize::MAX).now_or_never().is_some();
+        let keys =
+            unsent(&services, &turns, TIME_TO_LIVE, LeaseTimeToLiveRequest { id: i64::MAX, keys: true })
+                .await;
+        assert!(!all_is_free());
+        drop(keys);
+        assert!(all_is_free());
+        let _leases = unsent(&services, &turns, LEASES, LeaseLeasesRequest {}).await;
+        assert!(!all_is_free());
+    }
 }

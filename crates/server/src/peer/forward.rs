@@ -34,7 +34,7 @@ use crate::error::EtcdError;
 use crate::grpc::code_of;
 use crate::grpc::message::{gathered, whole_answer};
 use crate::grpc::paths::{
-    COMPACT, DELETE_RANGE, KEEP_ALIVE, MOVE, PUT, SNAPSHOT, TXN, forwarded_service, is_keyed,
+    COMPACT, DELETE_RANGE, KEEP_ALIVE, MOVE, PUT, SNAPSHOT, TXN, forwarded_service, is_keyed, may_bring_much,
 };
 use crate::inline::own_task;
 use crate::serve::PEER_STREAMS_MAX;
@@ -196,7 +196,7 @@ impl Forwarding<'_> {
         (connection, late): (&Connection, Duration),
     ) -> Result<Option<Response<Body>>, Status> {
         let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
-        let reads_much = !brings_little && is_keyed(head.uri.path());
+        let reads_much = !brings_little && may_bring_much(head.uri.path());
         let Some(room) =
             before(self.clock, late, self.peers.room.take(&connection.shared.share, body.len(), reads_much))
                 .await

@@ -2,19 +2,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base::before;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use model::{LeaseId, LeaseTtl};
 use partition::SystemFailure;
+use prost::Message;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
 use proto::service::lease_server::Lease;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Extensions, Request, Response, Status, Streaming};
 
+use super::answer::sendable;
 use crate::admission::LEASE_COST_BYTES;
 use crate::backend::Backend;
+use crate::clients::{ROOM_TIME_MAX, Turns};
 use crate::error::EtcdError;
 use crate::failure;
 use crate::leases::TTL_SECS_MIN;
@@ -51,6 +55,19 @@ impl LeaseService {
             }
         }
         Err(EtcdError::LeaseExist.into())
+    }
+
+    /// The response with a list, when there is room for it: lists are made faster than a connection to another server takes them.
+    async fn listed<M: Message>(&self, extensions: &Extensions, list: M) -> Result<Response<M>, Status> {
+        let (bytes, clock) = (list.encoded_len(), self.0.clock.as_ref());
+        let Some(turns) = Turns::of(extensions).filter(|_| Turns::is_large(bytes)) else {
+            return Ok(Response::new(list));
+        };
+        let Some(room) = before(clock, clock.now() + ROOM_TIME_MAX, turns.answer(bytes)).await else {
+            self.0.metrics.clients.refused_calls.inc();
+            return Err(EtcdError::RequestTooManyRequests.into());
+        };
+        sendable(list, Some(room))
     }
 }
 
@@ -153,7 +170,7 @@ impl Lease for LeaseService {
             // Not an error: this is how clients ask whether a lease exists.
             None => LeaseTimeToLiveResponse { header, id, ttl: -1, ..LeaseTimeToLiveResponse::default() },
         };
-        Ok(Response::new(answer))
+        self.listed(&extensions, answer).await
     }
 
     async fn lease_leases(
@@ -168,6 +185,7 @@ impl Lease for LeaseService {
             access.read_lease(*lease, &self.0.store.keys)?;
         }
         let leases = leases.into_iter().map(|lease| LeaseStatus { id: lease.0 }).collect();
-        Ok(Response::new(LeaseLeasesResponse { header: self.0.newest_header(), leases }))
+        self.listed(request.extensions(), LeaseLeasesResponse { header: self.0.newest_header(), leases })
+            .await
     }
 }
