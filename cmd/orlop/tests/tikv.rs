@@ -108,6 +108,25 @@ async fn where_clients_need_certificates_and_other_servers_none_the_log_warns() 
 }
 
 #[tokio::test]
+async fn where_a_client_that_is_not_let_in_could_come_as_a_server_the_log_warns() {
+    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let [one, other] = ["one", "other"].map(|name| Authority::new(&dir.path().join(name)));
+    for (of_peers, warns) in [(&one, true), (&other, false)] {
+        let mut flags = vec![cluster.endpoints(), cluster.prefix()];
+        flags.extend(one.flags("a", &one).map(|flag| flag.replace("--peer-", "--")));
+        flags.extend(of_peers.flags("b", of_peers));
+        let mut flags: Vec<_> = flags.iter().map(String::as_str).collect();
+        flags.extend(["--listen-client-urls=https://127.0.0.1:0", "--listen-peer-urls=https://127.0.0.1:0"]);
+        flags.extend(["--engine=tikv", "--client-cert-allowed-cn=apiserver"]);
+        let mut server = Program::start(&flags);
+        server.greeting();
+        server.signal(Signal::TERM);
+        let (_, log) = server.wait();
+        assert_eq!(log.contains("name the same authority"), warns, "{log}");
+    }
+}
+
+#[tokio::test]
 async fn what_was_acknowledged_is_there_after_a_stop_and_after_a_kill() {
     let cluster = Cluster::start();
     let (mut server, channel) = serve(&cluster).await;

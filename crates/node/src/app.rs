@@ -141,6 +141,7 @@ impl App {
         let Credentials { tls, peer_tls, connector, permissions } = credentials.clone();
         let listeners = sockets.listeners(tls.as_ref(), peer_tls.as_ref());
         warn_of_the_clear(config);
+        warn_of_one_authority(config);
         let mut registry = Registry::default();
         let metrics = Metrics::new(&mut registry);
         let engine = open_engine(config, (&world, &past), &metrics, &listeners).await?;
@@ -289,6 +290,25 @@ fn warn_of_the_clear(config: &Config) {
     let has_peers = config.engine == EngineKind::Tikv && is_guarded;
     for url in config.listen_peer_urls.iter().filter(|url| !url.is_tls && has_peers) {
         warn!(%url, "the peer URL is http:// though certificates are asked for: whoever reaches it may read and write every key");
+    }
+}
+
+/// Says that a client's certificate also opens the port for servers, where nothing that restricts clients is looked at.
+fn warn_of_one_authority(config: &Config) {
+    let TlsConfig { trusted_ca_file, crl_file, allowed_cns, allowed_hostnames, .. } = &config.client_tls;
+    let is_restricted = config.client_permissions_file.is_some()
+        || crl_file.is_some()
+        || !allowed_cns.is_empty()
+        || !allowed_hostnames.is_empty();
+    if let (Some(of_clients), Some(of_peers)) = (trusted_ca_file, &config.peer_tls.trusted_ca_file)
+        && config.engine == EngineKind::Tikv
+        && is_restricted
+        && server::tls::share_an_authority(of_clients, of_peers)
+    {
+        warn!(
+            "--trusted-ca-file and --peer-trusted-ca-file name the same authority: at the peer URL any client may read and write \
+             every key, also one that is revoked or has no permission. Give the servers an authority of their own"
+        );
     }
 }
 

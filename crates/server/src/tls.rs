@@ -19,6 +19,6 @@ mod verifier;
 
 pub use acceptor::{Accepted, HandshakeError, TlsAcceptor};
 pub use connector::TlsConnector;
-pub use files::TlsError;
+pub use files::{TlsError, share_an_authority};
 pub use name::ClientName;
 pub use settings::{AllowedClients, CipherSuite, TlsSettings, TlsVersion, is_hostname};

@@ -85,6 +85,12 @@ pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
+/// Whether two files of authorities have a certificate in common; not where one cannot be read.
+pub fn share_an_authority(one: &Path, other: &Path) -> bool {
+    let [one, other] = [one, other].map(|file| certificates(file).unwrap_or_default());
+    one.iter().any(|authority| other.contains(authority))
+}
+
 pub(super) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(&read(file)?).map_err(|error| match error {
         rustls::pki_types::pem::Error::NoItemsFound => TlsError::content(
