@@ -26,9 +26,10 @@ pub(crate) struct Positions {
 impl Checking<'_> {
     pub(crate) async fn meta(&mut self) -> Result<Positions, ReadError> {
         let space = self.space.clone();
-        let mut positions = Positions::default();
+        let (mut positions, mut has_identity) = (Positions::default(), false);
         let mut pages = Pages::of(space.meta_span(), Phase::System);
         while let Some((key, value)) = pages.next(self).await? {
+            has_identity |= key == space.identity_key();
             let Some(value) = value else { continue };
             let read = if key == space.identity_key() {
                 space.decode_identity(&value).map(|identity| {
@@ -66,7 +67,7 @@ impl Checking<'_> {
                 self.found(Finding::damaged(&damaged, &key));
             }
         }
-        if positions.format.is_none() {
+        if !has_identity {
             let mut all = Pages::of(space.all_records(), Phase::System);
             positions.is_empty = all.next(self).await?.is_none();
             if !positions.is_empty {

@@ -243,11 +243,12 @@ impl Checking<'_> {
         let Version { key, revision, .. } = newest;
         let tell = |problem, text: String| Finding::new(problem, text).of(key, *revision);
         match (newest.kind, entry) {
-            (Some(ChangeKind::Put(_)) | None, None) => {
+            (Some(ChangeKind::Put(_)), None) => {
                 let text = "the index has no record of a key that exists: reads do not find it".to_owned();
                 self.found(tell(Problem::Missing, text).record(&self.space.index_key(key.as_slice())));
             }
-            (Some(ChangeKind::Delete), None) => {}
+            // What cannot be read may be a deletion.
+            (Some(ChangeKind::Delete) | None, None) => {}
             (Some(ChangeKind::Delete), Some((_, _, at))) => {
                 let text = "the index has a record of a key whose newest object is its deletion".to_owned();
                 self.found(tell(Problem::Contradiction, text).record(&at));

@@ -70,6 +70,14 @@ async fn a_bit_that_flips_in_any_record_is_told() {
 }
 
 #[tokio::test]
+async fn nothing_is_called_missing_for_a_damaged_identity_or_tombstone() {
+    for key in [space().identity_key(), space().object_key(b"c", Revision::new(7))] {
+        let problems = after(|records| records.0.get_mut(&key).unwrap().truncate(1)).await;
+        assert!(matches!(&problems[..], [one] if one.starts_with("damaged")), "{problems:?}");
+    }
+}
+
+#[tokio::test]
 async fn any_record_that_is_gone_is_missed() {
     let sound = store().await;
     let space = space();
