@@ -4,6 +4,7 @@
 
 use std::mem::size_of;
 
+use bytes::Bytes;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
 
@@ -90,10 +91,10 @@ impl Source {
             let changed: Vec<&KeyValue> = changed.take(self.at_once.keys()).collect();
             let (Some(first), Some(last)) = (changed.first(), changed.last()) else { return Ok(Vec::new()) };
             // A single key is named once: two of the longest are more than a server takes.
-            let end = if changed.len() > 1 { [last.key.as_ref(), &[0]].concat() } else { Vec::new() };
+            let range_end = if changed.len() > 1 { engine::successor(&last.key) } else { Bytes::new() };
             let request = RangeRequest {
                 key: first.key.clone(),
-                range_end: end.into(),
+                range_end,
                 min_mod_revision: since + 1,
                 revision,
                 ..RangeRequest::default()

@@ -113,7 +113,7 @@ impl Source {
 /// Asks for the keys behind the last one that is there, and with none for every key, as they were at the backup's revision.
 pub(super) fn behind(begun: &Begun) -> RangeRequest {
     RangeRequest {
-        key: [begun.writer.last_key(), &[0]].concat().into(),
+        key: engine::successor(begun.writer.last_key()),
         range_end: ALL.into(),
         revision: begun.head.revision,
         ..RangeRequest::default()

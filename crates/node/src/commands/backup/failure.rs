@@ -131,7 +131,7 @@ impl BackupFailure {
             | BackupFailure::Refused(_)
             | BackupFailure::Since { .. }) => {
                 // There is nothing to go on with, or it would come to the same end.
-                let _ = std::fs::remove_file(partial);
+                target.discard();
                 failure
             }
             failure => failure,
@@ -169,5 +169,24 @@ mod tests {
                 "{failure}"
             );
         }
+    }
+
+    #[test]
+    fn a_backup_that_fails_deletes_its_own_file_and_not_the_one_that_has_its_name_now() {
+        let temp = tempfile::tempdir().unwrap();
+        let begin = || {
+            let target = Target::of(&temp.path().join("a.backup")).unwrap();
+            target
+                .begin(backup::Head { cluster_id: 1, revision: 1, keys: 0, since: None }, &[].into())
+                .unwrap();
+            target
+        };
+        let first = begin();
+        std::fs::remove_file(first.partial()).unwrap();
+        let second = begin();
+        BackupFailure::Early.left(&first);
+        assert!(second.partial().exists());
+        BackupFailure::Early.left(&second);
+        assert!(!second.partial().exists());
     }
 }

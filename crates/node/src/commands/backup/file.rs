@@ -1,6 +1,6 @@
 //! The file of a backup: begun under another name, gone on with, and named when it is durable.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Seek, SeekFrom};
@@ -16,6 +16,8 @@ use crate::commands::new_file::NewFile;
 /// Where a backup goes.
 pub(super) struct Target {
     file: NewFile,
+    /// Once it is open: another command may have a file under its name later.
+    opened: OnceCell<File>,
     revision: Cell<i64>,
 }
 
@@ -56,7 +58,7 @@ impl Target {
     }
 
     fn named(file: PathBuf) -> Result<Target, BackupFailure> {
-        Ok(Target { file: NewFile::new(file)?, revision: Cell::new(0) })
+        Ok(Target { file: NewFile::new(file)?, opened: OnceCell::new(), revision: Cell::new(0) })
     }
 
     pub(super) fn file(&self) -> &Path {
@@ -82,10 +84,22 @@ impl Target {
         }
     }
 
+    /// Keeps the file, and answers another handle of it.
+    fn hold(&self, file: File) -> Result<File, BackupFailure> {
+        self.opened.get_or_init(|| file).try_clone().map_err(|source| self.failure(source))
+    }
+
+    /// Deletes what was written.
+    pub(super) fn discard(&self) {
+        if let Some(opened) = self.opened.get() {
+            self.file.discard(opened);
+        }
+    }
+
     /// Begins the file with the leases.
     pub(super) fn begin(&self, head: Head, leases: &BTreeMap<i64, i64>) -> Result<Begun, BackupFailure> {
         self.revision.set(head.revision);
-        let file = self.file.create()?;
+        let file = self.hold(self.file.create()?)?;
         let write = || {
             let mut writer = Writer::begin(file, &head)?;
             for (lease, ttl_secs) in leases {
@@ -101,7 +115,7 @@ impl Target {
     /// Goes on with what is there, if it was begun in the same way: its whole blocks are checked, and what is behind them is cut
     /// off.
     pub(super) fn resume(&self, since: Option<Since>) -> Result<Resumed, BackupFailure> {
-        let mut file = self.file.reopen()?;
+        let mut file = self.hold(self.file.reopen()?)?;
         // What is there is durable in the end, also where an fsync has failed before.
         let mut reader =
             Reader::open(BufReader::new(WrittenAgain(&file))).map_err(|error| self.not_resumed(error))?;
