@@ -226,7 +226,7 @@ impl Balance {
         let keys = &self.store.keys;
         let written = if writes_per_sec > 0 { rates.above(writes_per_sec) } else { Vec::new() };
         // One whose writes go to a single key has none, nor one whose keys only ascend.
-        let by_writes = written.into_iter().find_map(|(place, _)| {
+        let by_writes = written.into_iter().find_map(|place| {
             let border = border::lasting_border(&keys.newest_puts(place, CHANGES_LOOKED_AT))?;
             Some(Due { place, border, because: "much is written to it" })
         });

@@ -55,12 +55,12 @@ impl Rates {
         self.partitions.get(place).map_or(0, |rate| rate.per_sec as u64)
     }
 
-    /// Where more than that has been written for a while, and how much; the most first.
-    pub(super) fn above(&self, per_sec: u64) -> Vec<(usize, u64)> {
+    /// Where more than that has been written for a while; the most first.
+    pub(super) fn above(&self, per_sec: u64) -> Vec<usize> {
         let lasting = self.partitions.iter().enumerate().filter(|(_, rate)| rate.has_lasted_above(per_sec));
-        let all = lasting.map(|(place, _)| (place, self.per_sec(place)));
-        let mut above: Vec<_> = all.filter(|(_, rate)| *rate > per_sec).collect();
-        above.sort_by_key(|(_, rate)| std::cmp::Reverse(*rate));
+        let mut above: Vec<_> =
+            lasting.map(|(place, _)| place).filter(|place| self.per_sec(*place) > per_sec).collect();
+        above.sort_by_key(|place| std::cmp::Reverse(self.per_sec(*place)));
         above
     }
 
@@ -92,7 +92,7 @@ mod tests {
         assert!((990..=1_000).contains(&rates.per_sec(0)), "{}", rates.per_sec(0));
         assert_eq!((rates.per_sec(1), rates.per_sec(2)), (0, 0));
         let highest = rates.per_sec(0);
-        assert_eq!((rates.above(900), rates.above(1_000)), (vec![(0, highest)], vec![]));
+        assert_eq!((rates.above(900), rates.above(1_000)), (vec![0], vec![]));
         rates.halve(0);
         assert_eq!(rates.per_sec(0), highest / 2);
     }
@@ -103,7 +103,7 @@ mod tests {
         for half_secs in 0..100_u32 {
             let changes = u64::from(half_secs.min(14)) * 50_000;
             rates.observe(Duration::from_millis(500) * half_secs, [changes].into_iter());
-            assert_eq!(rates.above(5_000), []);
+            assert!(rates.above(5_000).is_empty());
         }
     }
 
@@ -113,7 +113,6 @@ mod tests {
         for secs in 0..100 {
             rates.observe(Duration::from_secs(secs), [30, 1, 90].into_iter().map(|rate| rate * secs));
         }
-        let places: Vec<_> = rates.above(10).into_iter().map(|(place, _)| place).collect();
-        assert_eq!(places, [2, 0]);
+        assert_eq!(rates.above(10), [2, 0]);
     }
 }
