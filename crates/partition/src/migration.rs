@@ -137,6 +137,14 @@ impl Arrival {
         }
     }
 
+    /// The bytes of its key and its value.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Arrival::Put(Copied { key, value, .. }) => key.as_slice().len() + value.len(),
+            Arrival::Delete(key, _) => key.as_slice().len(),
+        }
+    }
+
     /// The revision that changed it.
     pub fn revision(&self) -> Revision {
         match self {
@@ -330,9 +338,7 @@ impl Migration {
             let mut bytes = 0;
             while some.len() < CHANGES_PER_STEP_MAX && bytes < bytes_max {
                 let Some(change) = rest.next() else { break };
-                if let Arrival::Put(version) = &change {
-                    bytes += version.value.len();
-                }
+                bytes += change.bytes();
                 some.push(change);
             }
             // A revision may be cut in two.

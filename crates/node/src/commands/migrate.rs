@@ -261,6 +261,10 @@ impl MigrateArguments {
             ended = mover.run(Until::Stopped) => ended?,
             never = self.store.keep_forgetting(), if self.tikv_gc == Some(Gc::Advance) => match never {},
         };
+        // It has fallen behind a compaction, and was copying anew.
+        if mover.migration.rest().is_some() {
+            return Err(MigrateFailure::Stopped);
+        }
         let (watched, newest) = (mover.watched(), mover.newest());
         mover.bar.aside(|| {
             self.say(&Said {

@@ -143,6 +143,8 @@ impl MigrateFailure {
         match self {
             MigrateFailure::Server(status) => {
                 matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled)
+                    // Newer versions of etcd call that a failed precondition.
+                    || status.message() == "etcdserver: rpc not supported for learner"
             }
             MigrateFailure::Silent(_)
             | MigrateFailure::Early

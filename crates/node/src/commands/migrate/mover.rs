@@ -109,11 +109,7 @@ impl Gathered {
             Told::Compacted => self.is_compacted = true,
             Told::Changes(known, through) => {
                 let changes: Vec<Arrival> = known.into_iter().map(|known| known.arrival).collect();
-                let value_len = |change: &Arrival| match change {
-                    Arrival::Put(version) => version.value.len(),
-                    Arrival::Delete(..) => 0,
-                };
-                self.bytes += changes.iter().map(value_len).sum::<usize>();
+                self.bytes += changes.iter().map(Arrival::bytes).sum::<usize>();
                 self.changes.extend(changes);
                 self.through = Some(through);
             }
@@ -283,6 +279,14 @@ impl<'a> Mover<'a> {
         head.check_goes_on(self.migration.state(), self.place)?;
         self.newest = head;
         Ok(head)
+    }
+
+    /// Where the source stands, through another member if this one does not answer. One round of them, each with its time-out.
+    pub(super) async fn head_of_any_member(&mut self) -> Result<Head, MigrateFailure> {
+        match soon(self.source.head()).await {
+            Ok(head) => Ok(head),
+            Err(_) => soon(Source::connect(self.arguments).await?.head()).await,
+        }
     }
 
     /// Clears the source's alarm, through another member if this one does not answer; false when it is still raised.

@@ -15,6 +15,7 @@ use super::mover::{Ended, Mover, Until};
 use super::source::Source;
 use super::watch::{Known, Told};
 use crate::commands::ask::is_compacted;
+use crate::console;
 
 #[cfg(test)]
 mod tests;
@@ -194,13 +195,23 @@ async fn end(mover: &mut Mover<'_>, equal: &Equal) -> Result<Option<Moved>, Migr
     if !is_done {
         return Ok(None);
     }
-    // The last batch took a moment. A source that does not answer any more has nothing to say.
-    if let Ok(now) = mover.source.head().await.map(|head| head.revision)
-        && now != revision
-    {
-        return Err(MigrateFailure::Late { place: mover.place.to_owned(), switched: revision, now });
-    }
+    check_nothing_came_late(mover, revision).await?;
     Ok(Some(moved))
+}
+
+/// The last batch took a moment, on an engine in trouble a long one. The store is there now, whether or not the source answers.
+async fn check_nothing_came_late(mover: &mut Mover<'_>, switched: Revision) -> Result<(), MigrateFailure> {
+    match mover.head_of_any_member().await.map(|head| head.revision) {
+        Ok(now) if now == switched => {}
+        Ok(now) => return Err(MigrateFailure::Late { place: mover.place.to_owned(), switched, now }),
+        Err(failure) => mover.bar.aside(|| {
+            console::say(format!(
+                "the source did not answer after the switch ({failure}): unless it is still at revision {switched}, the store \
+                 lacks what came later"
+            ));
+        }),
+    }
+    Ok(())
 }
 
 /// Whether the copy is a store, after a last batch whose outcome is unclear. Where it is none that batch never comes any more,

@@ -13,7 +13,7 @@ use proto::service::maintenance_server::{Maintenance, MaintenanceServer};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::*;
 
@@ -88,16 +88,25 @@ fn of(from: Vec<String>) -> SourceArguments {
 
 #[tokio::test]
 async fn a_member_without_a_leader_is_passed_over() {
+    is_passed_over(Code::Unavailable, "etcdserver: no leader").await;
+}
+
+#[tokio::test]
+async fn a_learner_is_passed_over() {
+    is_passed_over(Code::FailedPrecondition, "etcdserver: rpc not supported for learner").await;
+}
+
+async fn is_passed_over(code: Code, text: &'static str) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let cut_off = format!("http://{}", listener.local_addr().unwrap());
-    let no_leader = InterceptorLayer::new(|_| Err(Status::unavailable("etcdserver: no leader")));
-    let server = Server::builder().layer(no_leader).add_service(MaintenanceServer::new(Members::default()));
+    let refusing = format!("http://{}", listener.local_addr().unwrap());
+    let refusal = InterceptorLayer::new(move |_| Err(Status::new(code, text)));
+    let server = Server::builder().layer(refusal).add_service(MaintenanceServer::new(Members::default()));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     let sound = served(Routes::new(MaintenanceServer::new(Members::default()))).await;
-    let mut source = Source::connect(&of(vec![cut_off.clone(), sound])).await.unwrap();
+    let mut source = Source::connect(&of(vec![refusing.clone(), sound])).await.unwrap();
     assert!(!source.is_fenced().await.unwrap());
-    let alone = Source::connect(&of(vec![cut_off])).await.err().unwrap();
-    assert!(alone.may_pass() && alone.to_string().contains("no leader"), "{alone}");
+    let alone = Source::connect(&of(vec![refusing])).await.err().unwrap();
+    assert!(alone.may_pass() && alone.to_string().contains(text), "{alone}");
 }
 
 #[tokio::test]

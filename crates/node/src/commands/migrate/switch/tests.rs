@@ -264,3 +264,33 @@ async fn an_engine_that_fails_is_waited_for_and_deletions_are_followed_many_at_a
     assert_eq!((equal.keys, engine.counts().delayed), (0, 5), "two snapshots, a read of each, and a commit");
     running.drain().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_during_the_last_batch_is_told_also_when_the_member_has_gone_that_was_asked() {
+    let temp = tempfile::tempdir().unwrap();
+    let (gone, going) = serve(["--engine=memory", "--name=a"]).await;
+    let (other, running) = serve(["--engine=memory", "--name=b"]).await;
+    let arguments = to_move(&format!("{gone},{other}"), temp.path());
+    let mut mover = open(&in_memory(&arguments).await, &arguments).await.unwrap();
+    let switched = mover.newest();
+    going.drain().await.unwrap();
+    let put = PutRequest { key: "late".into(), ..PutRequest::default() };
+    KvClient::new(arguments.from.connect(&other).await.unwrap()).put(put).await.unwrap();
+    assert!(matches!(check_nothing_came_late(&mut mover, switched).await, Err(MigrateFailure::Late { .. })));
+    running.drain().await.unwrap();
+    assert!(check_nothing_came_late(&mut mover, switched).await.is_ok(), "a source may be shut down by now");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_that_is_stopped_while_it_copies_anew_does_not_say_that_it_has_everything() {
+    let temp = tempfile::tempdir().unwrap();
+    let (from, running) = serve(["--engine=memory", "--name=a"]).await;
+    let arguments = to_move(&from, temp.path());
+    let mut mover = open(&in_memory(&arguments).await, &arguments).await.unwrap();
+    mover.run(Until::CaughtUp).await.unwrap();
+    mover.stop.ask();
+    arguments.follow(&mut mover).await.unwrap();
+    mover.migration.start(mover.newest()).await.unwrap();
+    assert!(matches!(arguments.follow(&mut mover).await, Err(MigrateFailure::Stopped)));
+    running.drain().await.unwrap();
+}
