@@ -252,11 +252,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # It fails while there is no leader. Three times, because a change of the leader takes some 2 s and must not take
-          # every server out of the service.
+          # It fails until the server has loaded the store and found a leader.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz?exclude=linearizable_read
               port: metrics
             # Clients and the other servers learn the new address of one that is back before the next one goes. Not by
             # minReadySeconds: evictions do not heed that, nor do updates of parallel pods in some versions (kubernetes#119234).

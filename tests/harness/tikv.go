@@ -29,6 +29,8 @@ type Tikv struct {
 	Prefix string
 	// realPD is where a real cluster's PD answers HTTP, with commas between its members.
 	realPD string
+	// server is the TiKV server for tests, if there is one.
+	server *Store
 }
 
 func newTikv(pd string) *Tikv {
@@ -63,6 +65,7 @@ func StartTikvWithFaults(t testing.TB) *Tikv {
 		arguments = append(arguments, "--split", tikv.Prefix+"\x03")
 	}
 	process := prepare(t, &Store{kind: "tikv-server", binary: Binary(t, TikvServerBin), args: arguments})
+	tikv.server = process
 	process.Spawn()
 	Eventually(t, "the TiKV server says where it is", func() bool {
 		if !process.running() {
@@ -77,6 +80,9 @@ func StartTikvWithFaults(t testing.TB) *Tikv {
 	})
 	return tikv
 }
+
+// Kill takes away for good what [StartTikvWithFaults] has started.
+func (tikv *Tikv) Kill() { tikv.server.Kill9() }
 
 // StartTikvOfItsOwn is [StartTikv] for who would harm the other users of a real cluster: in its place comes [StartTikvCluster].
 func StartTikvOfItsOwn(t testing.TB) *Tikv {

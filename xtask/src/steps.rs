@@ -294,13 +294,13 @@ fn etcd(context: &Context) -> Result<(), String> {
     suite(context, "tests/etcd", &binaries)
 }
 
-/// The program alone is needed.
+/// No etcd is needed.
 fn deploy(context: &Context) -> Result<(), String> {
     let orlop = context.orlop();
     if !orlop.is_file() {
         return Err(format!("{} does not exist: run the step build first", orlop.display()));
     }
-    suite(context, "tests/deploy", &[("ORLOP_BIN", orlop)])
+    suite(context, "tests/deploy", &[("ORLOP_BIN", orlop), ("ORLOP_TIKV_SERVER", tikv_program(context)?)])
 }
 
 fn observability(context: &Context) -> Result<(), String> {

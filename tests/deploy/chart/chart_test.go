@@ -111,22 +111,28 @@ func TestAFleetCanBeStoppedByItsValues(t *testing.T) {
 
 // TestNotesNameEveryEndpointAndWhatIsOpen: what is told after an installation.
 func TestNotesNameEveryEndpointAndWhatIsOpen(t *testing.T) {
-	values, err := chart.Sets[1].Values()
-	if err != nil {
-		t.Fatal(err)
-	}
-	files, err := chart.Render(values)
-	if err != nil {
-		t.Fatal(err)
-	}
-	notes := files["orlop/templates/NOTES.txt"]
-	for _, part := range []string{
-		"http://orlop-0.orlop-peers.orlop.svc.cluster.local:2379",
-		"http://orlop-2.orlop-peers.orlop.svc.cluster.local:2379",
-		"WARNING: tls.client is off", "WARNING: tls.peer is off",
+	for set, parts := range map[chart.Set][]string{
+		chart.Sets[1]: {
+			"http://orlop-0.orlop-peers.orlop.svc.cluster.local:2379",
+			"http://orlop-2.orlop-peers.orlop.svc.cluster.local:2379",
+			"WARNING: tls.client is off", "WARNING: tls.peer is off",
+		},
+		// The last of those that its autoscaler always keeps.
+		chart.Sets[2]: {"https://store-a-4."},
 	} {
-		if !strings.Contains(notes, part) {
-			t.Errorf("the notes do not say %q:\n%s", part, notes)
+		values, err := set.Values()
+		if err != nil {
+			t.Fatal(err)
+		}
+		files, err := chart.Render(values)
+		if err != nil {
+			t.Fatal(err)
+		}
+		notes := files["orlop/templates/NOTES.txt"]
+		for _, part := range parts {
+			if !strings.Contains(notes, part) {
+				t.Errorf("the notes do not say %q:\n%s", part, notes)
+			}
 		}
 	}
 }

@@ -182,6 +182,30 @@ func TestProbesAreAnsweredAsTheyShould(t *testing.T) {
 	}
 }
 
+// TestPodsStayReadyWhileTikvIsAway: an update replaces all parallel pods that are not ready at once
+// (updateStatefulSetAfterInvariantEstablished in Kubernetes 1.37), also with an image that does not start.
+func TestPodsStayReadyWhileTikvIsAway(t *testing.T) {
+	container, _ := container(t, chart.Sets[0])
+	tikv := harness.StartTikvWithFaults(t)
+	var urls []string
+	for _, name := range []string{"leader", "follower"} {
+		on, _ := harness.On(t, tikv, name)
+		url := fmt.Sprintf("http://127.0.0.1:%d", harness.FreePort(t))
+		harness.NewOrlop(t, on, harness.Flags("--listen-metrics-urls="+url)).Spawn()
+		harness.Eventually(t, "it is ready", func() bool { return probe(url, container.ReadinessProbe) == http.StatusOK })
+		urls = append(urls, url)
+	}
+	tikv.Kill()
+	whole := container.ReadinessProbe.DeepCopy()
+	whole.HTTPGet.Path = "/readyz"
+	for _, url := range urls {
+		harness.Eventually(t, "it misses TiKV", func() bool { return probe(url, whole) == http.StatusServiceUnavailable })
+		if code := probe(url, container.ReadinessProbe); code != http.StatusOK {
+			t.Errorf("the readiness probe is answered with %d", code)
+		}
+	}
+}
+
 // probe is the status by which a probe is answered; 0 when it is not.
 func probe(url string, probe *corev1.Probe) int {
 	client := http.Client{Timeout: probed}

@@ -371,8 +371,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # It fails while there is no leader. Three times, because a change of the leader takes some 2 s and must not take
-          # every server out of the service.
+          # It fails until the server has loaded the store and found a leader.
           readinessProbe:
             httpGet:
               path: /readyz

@@ -19,6 +19,7 @@ extraArgs: [--log-level=debug, --cache-bytes=268435456]
 listenAddress: "[::]"
 clusterDomain: cluster.example
 readinessDelaySeconds: 65
+readinessPath: /readyz
 resources:
   requests: {cpu: "4", memory: 16Gi}
   limits: {memory: 16Gi}

@@ -166,11 +166,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # It fails while there is no leader. Three times, because a change of the leader takes some 2 s and must not take
-          # every server out of the service.
+          # It fails until the server has loaded the store and found a leader.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: {{ required "readinessPath: is empty; upgrade with --reset-then-reuse-values" .Values.readinessPath }}
               port: metrics
             {{- if or .Values.autoscaling.enabled (gt (int .Values.replicas) 1) }}
             # Clients and the other servers learn the new address of one that is back before the next one goes. Not by
