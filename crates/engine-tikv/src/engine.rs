@@ -195,6 +195,7 @@ impl Engine for TikvEngine {
 
     async fn close(&self) {
         self.shared.close();
+        self.shared.transactions.finish().await;
     }
 }
 

@@ -43,6 +43,7 @@ mod together;
 mod transaction;
 mod unreached;
 mod upkeep;
+mod young_locks;
 
 pub use config::{Collecting, Config, ConfigError, Tls, service_of};
 pub use engine::{ConnectError, TikvEngine};

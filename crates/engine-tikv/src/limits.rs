@@ -59,12 +59,14 @@ pub(crate) const STORE_STREAMS_MAX: usize = 512;
 pub(crate) const IDLE_READ_STREAMS_MAX: usize = 16;
 /// Transactions whose secondary keys are being committed behind their answers. Of more, the locks stay until somebody meets them.
 pub(crate) const COMMITS_BEHIND_MAX: usize = 4096;
-/// For how long the answer to a takeover of several logs waits for its secondary keys.
+/// For how long the answer to a takeover of several logs waits for its secondary keys, and closing the engine for all.
 pub(crate) const SECONDARIES_TIME_MAX: Duration = Duration::from_millis(250);
 /// Tasks that wake the followers of regions, each with [`MESSAGES_AT_ONCE_MAX`] requests to a store at a time.
 pub(crate) const WAKINGS_MAX: usize = 16;
 /// How long one of them goes on.
 pub(crate) const WAKE_TIME_MAX: Duration = Duration::from_secs(10);
+/// Until then a lock is left to its owner: far longer than a commit takes, and shorter than a dead owner's lease.
+pub(crate) const YOUNG_LOCK_AGE_MAX: Duration = Duration::from_millis(500);
 /// For how long the locks of a small transaction live: `defaultLockTTL` of client-go.
 pub(crate) const LOCK_TIME_MIN: Duration = Duration::from_secs(3);
 /// And those of the largest: its `ManagedLockTTL`.

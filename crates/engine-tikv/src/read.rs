@@ -17,6 +17,7 @@ use crate::error::{is_about_locks, is_too_large, text};
 use crate::limits::READ_TIME_MAX;
 use crate::shared::{Shared, age};
 use crate::transaction::Records;
+use crate::young_locks::read_patiently;
 
 /// How often `tikv-client` sends a request again by itself; some refusals will not change, and reads are tried again
 /// here anyway.
@@ -47,7 +48,12 @@ impl From<Failed> for ReadError {
 
 /// A view of `tikv-client`. Made anew for each request: it remembers all that was read through it.
 pub(crate) fn view(client: &TransactionClient, at: &Timestamp) -> Snapshot {
-    let retries = RetryOptions::new(READ_BACKOFF, OPTIMISTIC_BACKOFF);
+    view_with(client, at, OPTIMISTIC_BACKOFF)
+}
+
+/// A [`view`] with these pauses for locks. Without any it resolves none, and fails with those that it meets.
+pub(crate) fn view_with(client: &TransactionClient, at: &Timestamp, for_locks: Backoff) -> Snapshot {
+    let retries = RetryOptions::new(READ_BACKOFF, for_locks);
     let options = TransactionOptions::new_optimistic().drop_check(CheckLevel::None).retry_options(retries);
     client.snapshot(at.clone(), options)
 }
@@ -72,10 +78,8 @@ impl Shared {
 
     /// The value of one key.
     pub(crate) async fn read_key(&self, at: &Timestamp, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        let read = || {
-            let mut view = view(&self.client.now(), at);
-            async move { view.get(key.to_vec()).await }
-        };
+        let get = |mut view: Snapshot| async move { view.get(key.to_vec()).await };
+        let read = || read_patiently(self.client.now(), at, get);
         Ok(self.again_while_it_helps(|| vec![alone(key)], read).await?.map(Bytes::from))
     }
 

@@ -15,6 +15,7 @@ use crate::pd::HIGHEST_KEY;
 use crate::read::{Failed, view};
 use crate::shared::Shared;
 use crate::transaction::Records;
+use crate::young_locks::read_patiently;
 
 /// One request's worth of records, and whether it was cut off at its limit.
 struct Found {
@@ -151,7 +152,7 @@ impl Shared {
     }
 
     async fn scan_once(&self, at: &Timestamp, ask: &Ask) -> Result<Records, Failed> {
-        let read = || ask.through(view(&self.client.now(), at));
+        let read = || read_patiently(self.client.now(), at, |view| ask.through(view));
         match self.again_while_it_helps(|| vec![ask.piece.clone()], read).await {
             Err(Failed::Late) if self.answers_for(at, &ask.piece).await => {
                 Box::pin(self.scan_slowly(at, ask)).await

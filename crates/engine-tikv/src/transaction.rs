@@ -62,7 +62,7 @@ pub(crate) struct Mutations {
     all: Arc<[Mutation]>,
     class: BatchClass,
     /// An urgent batch of nothing but inserts is a takeover of logs, each of which is scanned next. Every scan that met a lock of it would
-    /// have the whole region searched for them.
+    /// be made again and again.
     is_read_next: bool,
 }
 
@@ -97,6 +97,11 @@ impl Transactions {
     /// Something was tried in vain at these keys: their regions are to elect, if their leaders hang.
     pub(crate) fn wake_regions_of(&self, keys: &[&[u8]]) {
         self.routes.wake_regions_of(keys.iter().copied().map(Bytes::copy_from_slice).collect());
+    }
+
+    /// Waits a while for the secondary keys that are being committed: others would wait for a process that has ended.
+    pub(crate) async fn finish(&self) {
+        let _ = timeout(SECONDARIES_TIME_MAX, self.behind.acquire_many(COMMITS_BEHIND_MAX as u32)).await;
     }
 
     /// The records that these keys, which are in order, had at a timestamp. A key is left out only when its store has said that it
@@ -222,7 +227,7 @@ impl Transaction {
         self.sender.carry_out(commit, primary, UNLOCKING).await.map(|_| secondaries)
     }
 
-    /// In a task, for whose end nobody has to wait. Locks that stay are committed by whoever meets them.
+    /// In a task, for whose end nobody has to wait. Locks that stay are committed by whoever meets them, once they are not young.
     fn commit_behind(
         &self,
         commit: CommitRequest,

@@ -1,5 +1,6 @@
 //! Locks of owners that are gone.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
@@ -7,13 +8,16 @@ use bytes::Bytes;
 use engine::{Batch, BatchClass, Direction, Engine, KeySpan, Scan};
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions};
 
-use super::cluster::{Cluster, batch_of, text, values};
-use crate::TikvEngine;
-use crate::limits::{LOCKS_PER_SCAN, REQUEST_TIME_MAX, SECONDARIES_TIME_MAX};
+use super::cluster::{Cluster, PacedClock, batch_of, text, values};
+use crate::cursor::alone;
+use crate::limits::{LOCKS_PER_SCAN, REQUEST_TIME_MAX, SECONDARIES_TIME_MAX, YOUNG_LOCK_AGE_MAX};
 use crate::locks::span_range;
+use crate::{Config, TikvEngine};
 
 /// Longer than any lock lives that nobody renews.
 const LONG: &str = "/advance?ms=60000";
+/// Requests that meet a lock before it is resolved, while PD's clock stands still: between them lie 2, 4, and up to 256 ms.
+const WHILE_YOUNG: u64 = 9;
 
 /// The keys of this test, from the first to behind the last.
 fn all(cluster: &Cluster) -> KeySpan {
@@ -77,6 +81,58 @@ async fn an_orphaned_secondary_lock_stops_no_read_after_its_time() {
     assert_eq!(lock_count(&engine, &cluster).await, 0);
 }
 
+/// The requests of `method` that it takes to get past the lock of a committed transaction that is so old, and stays so.
+async fn requests_to_pass_a_lock(method: &str, age: Duration) -> u64 {
+    let cluster = Cluster::in_memory();
+    let (slot, record) = (cluster.key("a"), cluster.key("m"));
+    cluster.split(&record).await;
+    let engine = cluster.connect_with(Config { clock: Arc::new(PacedClock::Slow), ..cluster.config() }).await;
+    cluster.admin("/stand?ms=3600000").await;
+    // The owner does not get to commit the secondary key.
+    cluster.inject("KvCommit", "refuse", &record, 1_000).await;
+    assert_eq!(engine.commit(batch_of(&slot, &[(&record, "1")])).await, Ok(()));
+    cluster.admin(&format!("/stand?ms={}", age.as_millis())).await;
+    let (snapshot, before) = (engine.snapshot().await.unwrap(), cluster.calls(method).await);
+    match method {
+        "KvGet" => assert_eq!(snapshot.get(&record).await, Ok(Some("1".into()))),
+        "KvBatchGet" => assert_eq!(snapshot.get_many(&[record]).await, Ok(vec![Some("1".into())])),
+        "KvScan" => {
+            let first = snapshot.first(alone(&record), Direction::Forward, true).await;
+            assert_eq!(first, Ok(Some((record, "1".into()))));
+        }
+        _ => assert_eq!(engine.commit(batch_of(&cluster.key("b"), &[(&record, "2")])).await, Ok(())),
+    }
+    assert_eq!(cluster.calls("KvResolveLock").await, 1, "{method}");
+    cluster.calls(method).await - before
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_young_lock_is_left_to_its_owner_for_a_while_and_an_old_one_is_not() {
+    for method in ["KvGet", "KvBatchGet", "KvScan", "KvPrewrite"] {
+        let young = requests_to_pass_a_lock(method, Duration::from_millis(1)).await;
+        let old = requests_to_pass_a_lock(method, YOUNG_LOCK_AGE_MAX).await;
+        assert!(young > WHILE_YOUNG && old < WHILE_YOUNG, "{method}: {young} and {old} requests");
+    }
+}
+
+/// Locks of living owners are gone before anybody asks after them, so the suite on a cluster in trouble hardly gets here.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_committed_lock_is_resolved_whatever_goes_wrong_with_that() {
+    let cluster = Cluster::in_memory();
+    cluster.split(&cluster.key("m")).await;
+    let engine = cluster.connect_with(Config { clock: Arc::new(PacedClock::Slow), ..cluster.config() }).await;
+    cluster.inject("KvCommit", "refuse", &cluster.key("m"), 1_000).await;
+    for kind in ["notleader", "busy", "refuse", "lose"] {
+        let [slot, record] = ["a", "m"].map(|name| cluster.key(&format!("{name}/{kind}")));
+        assert_eq!(engine.commit(batch_of(&slot, &[(&record, kind)])).await, Ok(()));
+        cluster.admin(LONG).await;
+        cluster.inject("KvCheckTxnStatus", kind, &slot, 1).await;
+        cluster.inject("KvResolveLock", kind, &record, 1).await;
+        assert_eq!(values(&engine, &[&record]).await, [Some(kind.into())]);
+    }
+    assert!(cluster.calls("KvResolveLock").await >= 7, "each but the one whose answer was lost took two");
+}
+
 /// Such a scan is given up before it is told of the lock.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orphaned_lock_on_its_first_key_stops_no_scan_that_takes_longer_than_a_request_may() {
@@ -124,7 +180,7 @@ async fn the_request_that_decides_leaves_no_lock_in_its_region_and_the_others_fo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_takeover_of_logs_in_two_regions_waits_a_while_for_the_second_one() {
+async fn a_takeover_of_logs_in_two_regions_waits_a_while_for_the_second_one_and_so_does_closing() {
     let cluster = Cluster::with_faults();
     let slots = ["a", "m"].map(|name| cluster.key(name));
     cluster.split(&slots[1]).await;
@@ -137,6 +193,8 @@ async fn a_takeover_of_logs_in_two_regions_waits_a_while_for_the_second_one() {
     let begun = SystemClock.now();
     assert_eq!(engine.commit(batch).await, Ok(()));
     assert!(SystemClock.now() - begun >= SECONDARIES_TIME_MAX);
+    engine.close().await;
+    assert!(SystemClock.now() - begun >= 2 * SECONDARIES_TIME_MAX);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,7 +208,7 @@ async fn who_meets_many_locks_of_a_living_transaction_asks_after_it_once_with_ea
     let records = Vec::from_iter(keys.iter().map(|key| (key, "1")));
     tokio::select! {
         answer = engine.commit(batch_of(&cluster.key("slot"), &records)) => answer.unwrap(),
-        () = async { while cluster.calls("KvPrewrite").await < 3 {} } => {}
+        () = async { while cluster.calls("KvPrewrite").await < WHILE_YOUNG + 2 {} } => {}
     }
     let (asked, tried) = (cluster.calls("KvCheckTxnStatus").await, cluster.calls("KvPrewrite").await);
     assert!((1..=tried).contains(&asked), "{asked} times in {tried} tries");
@@ -288,7 +346,7 @@ async fn a_read_waits_for_a_commit_whose_primary_key_is_not_written_yet() {
     cluster.split(&record).await;
     let (writer, reader) = (cluster.connect().await, cluster.connect().await);
     let region = cluster.region(&slot).await;
-    cluster.admin(&format!("/inject?method=KvPrewrite&kind=delay&ms=300&region={region}")).await;
+    cluster.admin(&format!("/inject?method=KvPrewrite&kind=delay&ms=1000&region={region}")).await;
     let is_over = tokio::sync::Notify::new();
     let reading = async {
         // From when the secondary key is locked; the primary one is then most likely not. On a slow machine all may be over.

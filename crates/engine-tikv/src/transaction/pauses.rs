@@ -15,6 +15,7 @@ use crate::limits::{BUSY_TIME_MAX, FULL_TIME_MAX, PAUSE_MAX};
 pub(super) struct Pauses {
     backoff: Backoff,
     is_read: bool,
+    in_all: Duration,
     while_busy: Duration,
     while_full: Duration,
 }
@@ -24,6 +25,7 @@ impl Pauses {
         Pauses {
             is_read,
             backoff: DEFAULT_REGION_BACKOFF,
+            in_all: Duration::ZERO,
             while_busy: Duration::ZERO,
             while_full: Duration::ZERO,
         }
@@ -38,10 +40,16 @@ impl Pauses {
             true => asked,
             false => self.backoff.next_delay_duration()?.max(asked),
         };
+        self.in_all += pause;
         if errors.iter().any(is_disk_full) {
             self.while_full += pause;
         }
         (self.while_busy <= BUSY_TIME_MAX && self.while_full <= FULL_TIME_MAX).then_some(pause)
+    }
+
+    /// All of them so far.
+    pub(super) fn in_all(&self) -> Duration {
+        self.in_all
     }
 
     /// Whether a store has said that it is busy.

@@ -1,9 +1,10 @@
 //! One step for many keys: sent to the stores that lead their regions, and again until each key is answered for.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use tikv_client::{Backoff, Error, ProtoKeyError, Timestamp, TransactionClient};
+use tikv_client::{Backoff, Error, Timestamp, TransactionClient};
 use tokio::time::sleep;
 
 use super::messages::{Exempt, Mutation, Step};
@@ -13,6 +14,7 @@ use super::responses::Records;
 use super::routes::{Open, Routes};
 use crate::error::{busy, is_disk_full, is_entry_too_large, is_too_large};
 use crate::limits::MESSAGES_AT_ONCE_MAX;
+use crate::young_locks::are_young;
 
 /// Sends the steps of one transaction.
 #[derive(Clone)]
@@ -36,8 +38,10 @@ pub(super) enum Setback {
 pub(super) struct Sent<'m> {
     records: Records,
     /// All that it is not known to be carried out for, and why.
-    pub(super) open: Vec<(Vec<&'m Mutation>, Setback)>,
+    pub(super) open: Setbacks<'m>,
 }
+
+type Setbacks<'m> = Vec<(Vec<&'m Mutation>, Setback)>;
 
 impl Sender {
     /// Sends the step for all these, which are in order, and then again for those that were not answered for, as long as there
@@ -58,7 +62,7 @@ impl Sender {
             let exempt = Exempt { from_flow_control, ..exempt };
             let sent = self.round(step, std::mem::take(&mut open), exempt).await;
             records.extend(sent.records);
-            for (mutations, setback) in sent.open {
+            for (mutations, setback) in self.resolve_all(sent.open, pauses.in_all()).await {
                 open.extend(mutations);
                 lasts |= matches!(setback, Setback::Lasting(_));
                 if let Setback::Passing(error) | Setback::Lasting(error) = setback {
@@ -113,30 +117,23 @@ impl Sender {
         let (mut records, mut setbacks) = (Vec::new(), Vec::new());
         while let Some((found, open)) = answers.next().await {
             records.extend(found);
-            setbacks.extend(open.into_iter().map(|open| self.setback::<S>(open)));
+            setbacks.extend(open.into_iter().map(setback::<S>));
         }
-        Sent { records, open: stream::iter(setbacks).buffer_unordered(MESSAGES_AT_ONCE_MAX).collect().await }
+        Sent { records, open: setbacks }
     }
 
-    async fn setback<'m, S: Step>(&self, (mutations, said): Open<'m>) -> (Vec<&'m Mutation>, Setback) {
-        let setback = match said {
-            Ok(objections) => self.resolve(objections).await,
-            Err(error) if is_entry_too_large(&error) => Setback::Lasting(error),
-            Err(error) if is_too_large(&error) && S::IS_READ => Setback::Lasting(error),
-            Err(error) if is_disk_full(&error) && !S::WAITS_FOR_SPACE => Setback::Lasting(error),
-            Err(error) => Setback::Passing(error),
-        };
-        (mutations, setback)
+    async fn resolve_all<'m>(&self, open: Setbacks<'m>, waited: Duration) -> Setbacks<'m> {
+        let resolve = |(mutations, setback)| async move { (mutations, self.resolve(setback, waited).await) };
+        let resolving = Vec::from_iter(open.into_iter().map(resolve));
+        stream::iter(resolving).buffer_unordered(MESSAGES_AT_ONCE_MAX).collect().await
     }
 
-    /// Where nothing but locks is in the way, those go whose transactions are decided.
-    async fn resolve(&self, objections: Vec<ProtoKeyError>) -> Setback {
-        if objections.iter().any(|objection| objection.locked.is_none()) {
-            return Setback::Lasting(Error::MultipleKeyErrors(
-                objections.into_iter().map(Error::from).collect(),
-            ));
+    /// Where nothing but locks is in the way, those go whose transactions are decided; unless they [`are_young`].
+    async fn resolve(&self, setback: Setback, waited: Duration) -> Setback {
+        let Setback::Passing(Error::ResolveLockError(mut locks)) = setback else { return setback };
+        if are_young(&self.client, &locks, waited).await {
+            return Setback::Passing(Error::ResolveLockError(locks));
         }
-        let mut locks = Vec::from_iter(objections.into_iter().filter_map(|objection| objection.locked));
         // They are of one region, where those of a transaction go together. Of a living one `tikv-client` would ask again for each.
         locks.sort_by_key(|lock| lock.lock_version);
         locks.dedup_by_key(|lock| lock.lock_version);
@@ -148,6 +145,23 @@ impl Sender {
             Err(error) => Setback::Lasting(error),
         }
     }
+}
+
+fn setback<S: Step>((mutations, said): Open<'_>) -> (Vec<&Mutation>, Setback) {
+    let setback = match said {
+        Ok(objections) if objections.iter().all(|objection| objection.locked.is_some()) => {
+            let locks = objections.into_iter().filter_map(|objection| objection.locked);
+            Setback::Passing(Error::ResolveLockError(locks.collect()))
+        }
+        Ok(objections) => {
+            Setback::Lasting(Error::MultipleKeyErrors(objections.into_iter().map(Error::from).collect()))
+        }
+        Err(error) if is_entry_too_large(&error) => Setback::Lasting(error),
+        Err(error) if is_too_large(&error) && S::IS_READ => Setback::Lasting(error),
+        Err(error) if is_disk_full(&error) && !S::WAITS_FOR_SPACE => Setback::Lasting(error),
+        Err(error) => Setback::Passing(error),
+    };
+    (mutations, setback)
 }
 
 fn joined(errors: Vec<Error>) -> Error {

@@ -15,7 +15,7 @@ use crate::error::ReadFailure;
 use crate::leadership::NotConfirmed;
 
 /// For how long objects are searched for locks while nobody can write. They are nearly all of a store's regions, and a lock there holds
-/// somebody up only if its batch has reached neither the log nor the index: else that is decided by now.
+/// somebody up for long only if its batch has reached neither the log nor the index: else that is decided by now.
 pub(super) const OBJECTS_TIME_MAX: Duration = Duration::from_millis(250);
 
 impl Opening {
