@@ -77,8 +77,10 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// What one request should bring back. TiKV is asked for a number of records, and sends them however large they are: what does
 /// not fit into [`MESSAGE_BYTES_MAX`] is refused here, and asked for anew in parts.
 pub(crate) const PORTION_BYTES: usize = 2 << 20;
-/// The most records that one request asks for.
+/// The most records that one request asks for, unless a scan has just seen that they are small.
 pub(crate) const PORTION_RECORDS_MAX: usize = 1024;
+/// And the most then.
+pub(crate) const SMALL_RECORDS_MAX: usize = 8192;
 /// The fewest, unless a portion was too large.
 pub(crate) const PORTION_RECORDS_MIN: usize = 4;
 /// How many regions, or portions of keys, one read asks at the same time. What it holds beside its answer is about so many

@@ -1,10 +1,13 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::limits::{PORTION_BYTES, PORTION_RECORDS_MAX, PORTION_RECORDS_MIN};
+use crate::limits::{
+    PORTION_BYTES, PORTION_RECORDS_MAX, PORTION_RECORDS_MIN, REQUEST_TIME_MAX, SMALL_RECORDS_MAX,
+};
 
 /// How large a record is taken to be before any was seen: too little costs a request or two, too much a refusal.
 const RECORD_BYTES_GUESS: usize = 512 << 10;
@@ -80,6 +83,18 @@ impl Portion {
     }
 }
 
+/// How many records a scan asks for next, if that is more than a [`Portion`] ever has: its last request was cut off at so many
+/// `records`, which had these `bytes`, and it `took` so long. As many as would then come in half the time of a request.
+///
+/// Whatever its limit, TiKV begins each scan by passing all removed locks up to the end of the range, until it has compacted them. In an
+/// index that is being written, these are several times [`PORTION_RECORDS_MAX`].
+pub(crate) fn grown(records: usize, bytes: usize, took: Duration) -> Option<usize> {
+    let by_size = PORTION_BYTES * records / bytes.max(1);
+    let by_time = (REQUEST_TIME_MAX / 2).div_duration_f64(took) * records as f64;
+    let next = SMALL_RECORDS_MAX.min(by_size).min(by_time as usize);
+    (records >= PORTION_RECORDS_MAX && next > PORTION_RECORDS_MAX).then_some(next)
+}
+
 fn records_of(record_bytes: usize) -> usize {
     (PORTION_BYTES / record_bytes.max(1)).clamp(PORTION_RECORDS_MIN, PORTION_RECORDS_MAX)
 }
@@ -145,5 +160,16 @@ mod tests {
         }
         let scans = portion.of_scans.lock();
         assert_eq!((scans.len(), scans.back()), (SCANS_KEPT_MAX, Some(&(Some("999".into()), 1 << 20))));
+    }
+
+    #[test]
+    fn a_scan_asks_for_more_only_behind_many_records_that_were_small_and_came_soon() {
+        let behind = |records, each, millis| grown(records, records * each, Duration::from_millis(millis));
+        assert_eq!(
+            [0, 100, 250, 1000].map(|millis| behind(1024, 100, millis)),
+            [Some(8192), Some(8192), Some(4096), None]
+        );
+        assert_eq!([512, 2048].map(|each| behind(1024, each, 1)), [Some(4096), None]);
+        assert_eq!(behind(1000, 100, 1), None);
     }
 }

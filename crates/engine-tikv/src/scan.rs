@@ -12,6 +12,7 @@ use crate::error::{is_too_large, text};
 use crate::limits::{READ_TIME_MAX, READ_WIDTH_MAX, REQUEST_TIME_MAX, SLOW_SCAN_TIME_MAX};
 use crate::locks::span_range;
 use crate::pd::HIGHEST_KEY;
+use crate::portion::grown;
 use crate::read::{Failed, view};
 use crate::shared::Shared;
 use crate::transaction::Records;
@@ -59,13 +60,14 @@ impl Shared {
         cursor: &mut Cursor,
         values: bool,
     ) -> Result<(), ReadError> {
-        let mut width = 1;
+        let (mut width, mut larger) = (1, None);
         while let Some(rest) = cursor.wanted().cloned() {
             let end = match cursor.direction() {
                 Direction::Forward => rest.end.clone(),
                 Direction::Backward => Some(rest.start.clone()),
             };
-            let limit = self.portion.records_towards(&end, values).min(cursor.room());
+            let portion = larger.take().unwrap_or_else(|| self.portion.records_towards(&end, values));
+            let (limit, begun) = (portion.min(cursor.room()), self.config.clock.now());
             let pieces = self.pieces(&rest, cursor.direction(), width).await?;
             let asks = pieces.iter().map(|piece| {
                 let piece = piece.clone();
@@ -74,13 +76,15 @@ impl Shared {
             let found = try_join_all(asks).await?;
             width = (width * 2).min(READ_WIDTH_MAX);
             for (piece, found) in pieces.iter().zip(found) {
+                let records = found.records.len();
+                let bytes = found.records.iter().map(|(key, value)| key.len() + value.len()).sum();
                 if values {
-                    let bytes = found.records.iter().map(|(key, value)| key.len() + value.len()).sum();
-                    self.portion.seen_towards(&end, found.records.len(), bytes);
+                    self.portion.seen_towards(&end, records, bytes);
                 }
                 if !cursor.take(piece, found.records, found.complete) {
                     // Where records are dense, one region at a time fills the page; more would be read in vain.
                     width = 1;
+                    larger = grown(records, bytes, self.config.clock.now().saturating_sub(begun));
                     break;
                 }
             }

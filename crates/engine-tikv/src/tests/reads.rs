@@ -111,6 +111,19 @@ async fn behind_empty_regions_several_are_asked_at_once_and_never_more_than_four
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_large_page_of_small_records_takes_two_requests() {
+    let cluster = Cluster::with_faults();
+    let snapshot = filled(&cluster).await.snapshot().await.unwrap();
+    let scan = Scan::forward(span(&cluster), 8192, usize::MAX);
+    // Until it has learnt how large records are, and the locks are gone.
+    snapshot.scan(&scan).await.unwrap();
+    cluster.admin("/clear").await;
+    let keys = snapshot.scan(&scan).await.unwrap().records.into_iter().map(|(key, _)| key);
+    assert!(keys.eq((0..RECORDS).map(|number| key(&cluster, number))));
+    assert_eq!(cluster.calls("KvScan").await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn split_points_are_the_borders_of_regions() {
     let cluster = Cluster::start();
     let engine = cluster.connect().await;
