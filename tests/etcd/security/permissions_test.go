@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"testing"
@@ -285,11 +286,12 @@ func aLeaseIsWhoseKeysHangOnIt(t *testing.T, p *permitted) {
 			return err
 		}
 		for _, lease := range leases {
-			if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: lease}); err != nil {
+			// The stream may have been refused by now, which Recv tells.
+			if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: lease}); err != nil && err != io.EOF {
 				return err
 			}
 		}
-		for range leases[1:] {
+		for range len(leases) - 1 {
 			if _, err := stream.Recv(); err != nil {
 				t.Fatalf("a keep-alive before the last one: %v", err)
 			}
@@ -317,6 +319,9 @@ func aLeaseIsWhoseKeysHangOnIt(t *testing.T, p *permitted) {
 	}
 	if !denied(t, renew(reader, 1)) || !denied(t, revoke(reader, 1)) {
 		t.Error("who may only read its keys changed a lease")
+	}
+	if !p.isEtcd && !denied(t, renew(reader)) {
+		t.Error("who can renew nothing keeps a stream of keep-alives")
 	}
 	if err := hang(keeper, "/secret", 1); err != nil {
 		t.Fatal(err)

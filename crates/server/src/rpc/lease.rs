@@ -130,6 +130,8 @@ impl Lease for LeaseService {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (_, extensions, requests) = request.into_parts();
+        // Also a silent stream takes a place at the server that passes it on, which all clients share.
+        self.0.access(&extensions).grant()?;
         let state = (requests.ready_chunks(KEEPALIVES_TOGETHER_MAX), Vec::new(), self.0.clone(), extensions);
         let answers =
             stream::try_unfold(state, |(mut requests, mut waiting, backend, extensions)| async move {
