@@ -1,10 +1,12 @@
 //! Log records go to standard error: lines to read, or JSON.
 
+mod repeats;
+
 use std::io::IsTerminal;
 
 use tracing::Level;
 use tracing::level_filters::LevelFilter;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{FilterExt, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
@@ -13,6 +15,7 @@ use base::TRACE;
 
 use crate::config::{LogConfig, LogFormat};
 use crate::traces::Traces;
+use repeats::Repeats;
 
 /// Libraries that write several records for each request below this level: with `debug` one wants to read ours.
 const QUIET: [&str; 4] = ["h2", "hyper", "hyper_util", "tower"];
@@ -39,8 +42,10 @@ pub fn start(config: LogConfig, traces: Option<&Traces>) {
         LogFormat::Human => lines.with_ansi(in_colour()).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
     };
+    // With `debug` one wants to read all.
+    let repeats = (config.level <= Level::INFO).then(Repeats::start).flatten();
     // Fails only when logging was started already.
-    let registry = tracing_subscriber::registry().with(lines.with_filter(targets));
+    let registry = tracing_subscriber::registry().with(lines.with_filter(targets.and(repeats)));
     let _ = match traces {
         None => registry.try_init(),
         Some(traces) => registry.with(traces.layer()).try_init(),
