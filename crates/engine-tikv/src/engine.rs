@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::config::{Config, ConfigError};
 use crate::gc::{Collected, interval};
-use crate::limits::{TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX};
+use crate::limits::{BACKGROUND_RECORDS, TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX};
 use crate::pd::Pd;
 use crate::shared::{Shared, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
@@ -171,7 +171,11 @@ impl Engine for TikvEngine {
     }
 
     fn limits(&self) -> Limits {
-        Limits { key_bytes_max: TIKV_RECORD_KEY_BYTES_MAX, batch_bytes_max: TIKV_BATCH_BYTES_MAX }
+        Limits {
+            key_bytes_max: TIKV_RECORD_KEY_BYTES_MAX,
+            batch_bytes_max: TIKV_BATCH_BYTES_MAX,
+            background_records: BACKGROUND_RECORDS,
+        }
     }
 
     fn take_unreached(&self) -> Vec<Bytes> {

@@ -41,6 +41,8 @@ pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 pub(crate) const TIKV_RECORD_KEY_BYTES_MAX: usize = 3600;
 /// All writes of a batch wait for the slowest of its parts.
 pub(crate) const TIKV_BATCH_BYTES_MAX: usize = 512 << 10;
+/// TiKV reads for each key that it locks or commits, and a region applies one request after the other: others wait for all keys of one.
+pub(crate) const BACKGROUND_RECORDS: usize = 128;
 /// Keys and values in one request of a transaction, beyond the first. Each becomes one entry of its region's Raft log.
 pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
 /// Requests in one message to a store: `max-batch-size` of client-go.

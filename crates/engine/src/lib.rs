@@ -155,18 +155,21 @@ pub struct Verified {
     pub next: Option<FilePlace>,
 }
 
-/// What an engine takes, in bytes.
+/// What an engine takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The longest key of a record. A batch with a longer one may be refused, each time that it is offered.
+    /// The longest key of a record, in bytes. A batch with a longer one may be refused, each time that it is offered.
     pub key_bytes_max: usize,
-    /// Keys and values in a batch. A larger one is taken, but costs more than two of half the size.
+    /// Bytes of keys and values in a batch. A larger one is taken, but costs more than two of half the size.
     pub batch_bytes_max: usize,
+    /// Records in a batch that is in no hurry. A larger one holds up the batches beside it.
+    pub background_records: usize,
 }
 
 impl Limits {
     /// Of an engine that has none that anybody meets.
-    pub const NONE: Limits = Limits { key_bytes_max: usize::MAX, batch_bytes_max: usize::MAX };
+    pub const NONE: Limits =
+        Limits { key_bytes_max: usize::MAX, batch_bytes_max: usize::MAX, background_records: usize::MAX };
 }
 
 /// What an engine occupies, in bytes.

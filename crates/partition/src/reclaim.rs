@@ -17,6 +17,7 @@ use std::time::Duration;
 use base::{Clock, Failure, PlantedBug, is_planted};
 use engine::{Batch, BatchClass, CommitError, Scan, Snapshot, Write};
 use layout::log::{Body, LogRecord, PartitionId, Slot};
+use layout::map::PartitionMap;
 use layout::meta::Reclaimed;
 use model::Revision;
 use tokio::sync::watch;
@@ -25,9 +26,9 @@ use tracing::{debug, warn};
 use crate::error::ReadFailure;
 use crate::records::reclaimed_of;
 use crate::state::Shared;
-use plan::{Interrupted, Part, Plan};
+use plan::{Interrupted, Part, Plan, deletes_per_batch};
 
-/// One engine batch deletes about this many records, beside the clients' batches.
+/// One engine batch deletes up to about this many records, beside the clients' batches.
 pub(crate) const DELETES_PER_BATCH_MAX: usize = 1024;
 /// So many partitions are reclaimed at a time: a compaction wakes all of them, and clients' batches wait behind theirs.
 pub(crate) const RECLAIMING_AT_ONCE_MAX: usize = 16;
@@ -177,7 +178,9 @@ impl Reclaimer {
         }
         let (slots, has_more) = self.slots(snapshot).await?;
         let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
-        let mut plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed);
+        let background_records = self.shared.engine.limits().background_records;
+        let size = deletes_per_batch(&slots, self.shared.look_up(PartitionMap::count), background_records);
+        let mut plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed, size);
         drop(slots);
         if !plan.parts.is_empty()
             && !is_planted(PlantedBug::ReclaimsBeforeParent)

@@ -6,7 +6,28 @@ use layout::KeySpace;
 use layout::log::{Body, LogRecord, PartitionId, Slot};
 use model::{Change, ChangeKind, Revision};
 
-use super::DELETES_PER_BATCH_MAX;
+use super::{DELETES_PER_BATCH_MAX, RECLAIMING_AT_ONCE_MAX};
+
+/// One batch gives back what so many batches of clients have freed: so reclaiming is that much faster than they were.
+const SLOTS_PER_BATCH: usize = 8;
+
+/// How many records a batch should delete of what these slots have freed, in a store of so many partitions: the engine's
+/// `background_records`, unless it takes more to stay ahead of the clients.
+pub(super) fn deletes_per_batch(
+    slots: &[(Slot, LogRecord)],
+    partitions: usize,
+    background_records: usize,
+) -> usize {
+    let changes = |(_, record): &(Slot, LogRecord)| match &record.body {
+        Body::Changes(changes) => changes.len(),
+        _ => 0,
+    };
+    // By and large each change frees one record, and the slot is one.
+    let of_a_slot = 1 + slots.iter().map(changes).sum::<usize>().div_ceil(slots.len().max(1));
+    // All are written at once, and reclaimed in turns.
+    let turns = partitions.div_ceil(RECLAIMING_AT_ONCE_MAX);
+    (of_a_slot * SLOTS_PER_BATCH * turns).max(background_records).min(DELETES_PER_BATCH_MAX)
+}
 
 /// See the module.
 #[derive(Default)]
@@ -18,6 +39,7 @@ pub(super) struct Plan {
     pub(super) freed: Option<Slot>,
     /// The last slot that it is of.
     pub(super) last: Option<Slot>,
+    deletes_per_batch: usize,
 }
 
 /// Where a plan was given up. All that it deletes before that is gone.
@@ -43,8 +65,9 @@ impl Plan {
         slots: &[(Slot, LogRecord)],
         horizon: Revision,
         freed: Option<Slot>,
+        deletes_per_batch: usize,
     ) -> Plan {
-        let mut plan = Plan::default();
+        let mut plan = Plan { deletes_per_batch, ..Plan::default() };
         let below = slots.iter().take_while(|(_, record)| record.revision < horizon);
         let mut changes = Vec::new();
         for (slot, record) in below.clone() {
@@ -99,7 +122,7 @@ impl Plan {
 
     /// Adds what has to be in one batch.
     fn add(&mut self, deletes: impl IntoIterator<Item = Bytes>, through: Option<Slot>) {
-        let open = self.parts.pop_if(|last| last.deletes.len() < DELETES_PER_BATCH_MAX);
+        let open = self.parts.pop_if(|last| last.deletes.len() < self.deletes_per_batch);
         let mut part = open.unwrap_or_default();
         part.deletes.extend(deletes);
         part.through = through.or(part.through);
@@ -114,12 +137,12 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn objects_go_by_their_keys_the_older_ones_first_and_the_position_last() {
-        const KEYS: u64 = 400;
-        let (space, partition) = (KeySpace::new("p").unwrap(), PartitionId(1));
-        let key = |number: u64| Key::new(format!("k{number:03}")).unwrap();
-        let slots = [1, 2, 3].map(|slot| {
+    fn key(number: u64) -> Key {
+        Key::new(format!("k{number:03}")).unwrap()
+    }
+
+    fn slots_that_delete(keys: u64) -> [(Slot, LogRecord); 3] {
+        [1, 2, 3].map(|slot| {
             let revision = Revision::new(10 * slot as i64);
             let deletion = |number| Change {
                 revision,
@@ -127,10 +150,30 @@ mod tests {
                 kind: ChangeKind::Delete,
                 previous: revision.previous(),
             };
-            let body = Body::Changes((0..KEYS).rev().map(deletion).collect());
+            let body = Body::Changes((0..keys).rev().map(deletion).collect());
             (Slot(slot), LogRecord { epoch: Epoch(1), owner: Incarnation(1), batch: slot, revision, body })
-        });
-        let Plan { parts, .. } = Plan::of((&space, partition), &slots, Revision::new(30), None);
+        })
+    }
+
+    #[test]
+    fn batches_are_as_small_as_the_engine_likes_them_unless_clients_would_get_ahead() {
+        let largest = |(keys, partitions, liked)| {
+            let slots = slots_that_delete(keys);
+            let (space, size) = (KeySpace::new("p").unwrap(), deletes_per_batch(&slots, partitions, liked));
+            let many = slots_that_delete(400);
+            Plan::of((&space, PartitionId(1)), &many, Revision::new(30), None, size).parts[0].deletes.len()
+        };
+        assert_eq!([(1, 9, 128), (39, 9, 128), (400, 9, 128)].map(largest), [128, 320, 1024]);
+        assert_eq!(largest((1, 512, 128)), 512, "each has one turn in 32");
+        assert_eq!(largest((1, 1, usize::MAX)), 1024);
+    }
+
+    #[test]
+    fn objects_go_by_their_keys_the_older_ones_first_and_the_position_last() {
+        const KEYS: u64 = 400;
+        let (space, partition) = (KeySpace::new("p").unwrap(), PartitionId(1));
+        let slots = slots_that_delete(KEYS);
+        let Plan { parts, .. } = Plan::of((&space, partition), &slots, Revision::new(30), None, 1024);
         let versions =
             |number| [9, 10, 19, 20].map(|at| space.object_key(key(number).as_slice(), Revision::new(at)));
         let wanted =
@@ -140,7 +183,7 @@ mod tests {
 
         let first_delete = &parts[1].deletes[0];
         for (last, parts_left) in [(2, 1), (1, 2)] {
-            let mut plan = Plan::of((&space, partition), &slots, Revision::new(30), None);
+            let mut plan = Plan::of((&space, partition), &slots, Revision::new(30), None, 1024);
             plan.resume(&Interrupted { last: Some(Slot(last)), first_delete: first_delete.clone() });
             assert_eq!(plan.parts.len(), parts_left, "after a plan through slot {last}");
         }
