@@ -5,6 +5,7 @@
 use engine::{Batch, BatchClass, CommitError, Scan, Write};
 use layout::log::{Body, PartitionId};
 use model::Revision;
+use tracing::warn;
 
 use crate::error::ReadFailure;
 use crate::reclaim::{DELETES_PER_BATCH_MAX, LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
@@ -19,7 +20,12 @@ impl Shared {
         partition: PartitionId,
         compacted: Revision,
     ) -> Result<(), ReadFailure> {
-        if self.pins.lowest().is_some_and(|pinned| pinned < compacted) {
+        if let Some(pinned) = self.pins.lowest().filter(|pinned| *pinned < compacted) {
+            warn!(
+                partition = partition.0,
+                revision = pinned.get(),
+                "a snapshot or a list still reads a compacted revision: defragment again for the space that it holds"
+            );
             return Ok(());
         }
         let snapshot = self.engine.snapshot().await?;

@@ -319,7 +319,8 @@ impl UserKeys {
         self.shared.look_up_previous(events).await
     }
 
-    /// Waits until what a compaction at `revision` has freed is gone. [`ReadFailure::Corrupt`] when damage is in the way of that.
+    /// Waits until what a compaction at `revision` has freed is gone, but for what readers hold.
+    /// [`ReadFailure::Corrupt`] when damage is in the way of that.
     pub async fn reclaimed(&self, revision: Revision) -> Result<(), ReadFailure> {
         let mut damage = self.shared.reclaim_damage.subscribe();
         for room in self.rooms.all() {
