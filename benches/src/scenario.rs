@@ -41,6 +41,7 @@ enum Play {
     Cold,
     KubeBrain,
     Pods,
+    Unlimited,
     WatchFanOut(watches::FanOut),
     WatchIdle,
     WatchStart,
@@ -223,7 +224,7 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     add("cold reads", "all objects read after a restart, also from the disk", &cold::ROWS, 512, Play::Cold);
     let rows = ["kubebrain/insert", "kubebrain/insert-read", "kubebrain/delete"];
     add("kubebrain", "the runs of KubeBrain's published table", &rows, 512, Play::KubeBrain);
-    let about = "lists of all pods, whole, counted, and under 2,000 updates a second";
+    let about = "lists of all pods: in pages, streamed, counted, and under 2,000 updates a second";
     add("pods", about, &pods::ROWS, 2048, Play::Pods);
     let about = "from a write to the last watcher of its prefix";
     for fan_out @ (row, ..) in watches::ROWS {
@@ -252,25 +253,16 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     let about = "what lies below: appended files, the engine by itself (floor), plain transactions (tikv-1)";
     add("raw", about, &raw::ROWS, 512, Play::Raw);
     let about = "the same loads on a new server, and when many objects have come and gone there";
-    all.push(Scenario {
-        name: "aged".to_owned(),
-        about,
-        rows: aged::rows(),
-        value_bytes: 512,
-        play: Play::Aged,
-    });
+    add("aged", about, &Vec::from_iter(aged::rows().iter().map(String::as_str)), 512, Play::Aged);
     for &keys in &scale.sizes {
         let name = sizes::name(keys);
-        let rows = sizes::PHASES.map(|phase| format!("size-{phase}/{name}")).to_vec();
+        let rows = sizes::PHASES.map(|phase| format!("size-{phase}/{name}"));
         let about = "the same loads on stores of different sizes";
-        all.push(Scenario {
-            name: format!("size {name}"),
-            about,
-            rows,
-            value_bytes: 512,
-            play: Play::Size { keys },
-        });
+        add(&format!("size {name}"), about, &rows.each_ref().map(String::as_str), 512, Play::Size { keys });
     }
+    // Last: for ten seconds after gigabytes of memory were freed, a virtual machine's fsyncs may take 200 ms.
+    let rows = pods::UNLIMITED_ROWS.map(|(row, _)| row);
+    add("unlimited", "all pods in one answer", &rows, 2048, Play::Unlimited);
     all
 }
 
@@ -347,6 +339,7 @@ impl Scenario {
             Play::Cold => cold::play(stage, self.value_bytes).await,
             Play::KubeBrain => objects::kubebrain(stage, self.value_bytes).await,
             Play::Pods => pods::play(stage, self.value_bytes).await,
+            Play::Unlimited => pods::unlimited(stage, self.value_bytes).await,
             Play::WatchFanOut(fan_out) => watches::fan_out(stage, fan_out, self.value_bytes).await,
             Play::WatchIdle => watches::idle(stage).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,

@@ -10,7 +10,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::Stage;
 use super::objects::{MANY, Reads, fill, reading};
-use super::pods::listing;
+use super::pods::{Listing, listing};
 use crate::connection::Error;
 use crate::drive::Pace;
 use crate::requests::PODS;
@@ -40,7 +40,9 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         }
         let pace = Pace::full(MANY, stage.scale.scenario_time_max);
         match row {
-            STREAM => stage.measure(row, listing(&stage.link.clone(), ONE_LIST, true, keys)).await?,
+            STREAM => {
+                stage.measure(row, listing(&stage.link.clone(), ONE_LIST, Listing::Stream, keys)).await?
+            }
             _ => stage.measure(row, reading(stage, &objects, pace, Reads::Once)).await?,
         };
     }

@@ -17,12 +17,12 @@ use tokio::sync::Mutex;
 use tokio::task::LocalSet;
 
 use super::Stage;
-use super::objects::{fill, updating, updating_until};
+use super::objects::{Objects, fill, updating, updating_until};
 use crate::connection::{Endpoint, Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{PODS, watch_of};
 
-pub(super) const ROWS: [&str; 7] = [
+pub(super) const ROWS: [&str; 9] = [
     "list/alone",
     "stream/alone",
     "count/16c",
@@ -30,10 +30,24 @@ pub(super) const ROWS: [&str; 7] = [
     "update-2000/alone",
     "list/updates",
     "stream/updates",
+    "range/10000",
+    "range/updates",
 ];
+/// With the clients of each.
+pub(super) const UNLIMITED_ROWS: [(&str, usize); 2] = [("range/all", 1), ("range/all-4c", 4)];
 
-/// Objects of a page, as kube-apiserver asks for them.
-const PAGE_OBJECTS: i64 = 500;
+/// How a list is asked for.
+#[derive(Clone, Copy)]
+pub(super) enum Listing {
+    /// With this limit; 0 is none.
+    Pages(i64),
+    Stream,
+}
+
+/// As kubectl and controllers ask.
+pub(super) const PAGES: Listing = Listing::Pages(500);
+/// As kube-apiserver fills and checks its cache where it does not stream.
+const LONG_PAGES: Listing = Listing::Pages(10_000);
 /// Clients that count or probe.
 const CALLERS: usize = 16;
 /// Updates a second of the pods while these are listed, and the clients for them.
@@ -48,13 +62,13 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     let objects = fill(stage, PODS, pods, value_bytes).await?;
     let phase = stage.scale.phase;
     let link = stage.link.clone();
-    // No row is the first one to read them.
-    if ROWS.iter().any(|row| (row.starts_with("list") || row.starts_with("stream")) && stage.wants(row)) {
-        tokio::time::timeout(stage.scale.row_time_max, pages(&link, 0)).await.unwrap_or(Ok(0))?;
+    let is_list = |row: &str| ["list", "stream", "range"].iter().any(|kind| row.starts_with(kind));
+    if ROWS.iter().any(|row| is_list(row) && stage.wants(row)) {
+        read_once(stage).await?;
     }
-    for (row, streamed) in [("list/alone", false), ("stream/alone", true)] {
+    for (row, how) in [("list/alone", PAGES), ("stream/alone", Listing::Stream)] {
         if stage.wants(row) {
-            stage.measure(row, listing(&link, phase, streamed, pods)).await?;
+            stage.measure(row, listing(&link, phase, how, pods)).await?;
         }
     }
     if stage.wants("count/16c") {
@@ -68,31 +82,69 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     if stage.wants(row) {
         stage.measure(row, updating(stage, &objects, pace)).await?;
     }
-    for (row, streamed) in [("list/updates", false), ("stream/updates", true)] {
-        if !stage.wants(row) {
-            continue;
-        }
-        // The last list may end long after the phase.
-        let (due, time) = (Rc::<Cell<Option<u64>>>::default(), stage.scale.scenario_time_max);
-        let updates = updating_until(stage, &objects, Pace { time, ..pace }, due.clone());
-        let lists = listing_apart(stage.running.endpoints.clone(), phase, streamed, pods);
-        let (rate, p99_us) = (Cell::new(0.0), Cell::new(0));
-        let both = async {
-            let (began, before) = (SystemClock.now(), objects.updates());
-            // Those that are held up by then are still made, as they are the slowest; for the rate they come too late.
-            let lists = lists.inspect(|_| {
-                let seconds = (SystemClock.now() - began).as_secs_f64();
-                due.set(Some((seconds * UPDATES_PER_SEC) as u64));
-                rate.set((objects.updates() - before) as f64 / seconds);
-            });
-            let (lists, updates) = tokio::try_join!(lists, updates)?;
-            p99_us.set(updates.latency_us.value_at_quantile(0.99));
-            Ok(lists)
-        };
-        stage.measure(row, both).await?;
-        stage.extra(row, "updates/s", rate.get());
-        stage.extra(row, "their p99 ms", p99_us.get() as f64 / 1000.0);
+    beside_updates(stage, "list/updates", PAGES, &objects, pace).await?;
+    beside_updates(stage, "stream/updates", Listing::Stream, &objects, pace).await?;
+    // Last: what an allocator has kept of one row hides the memory of the next.
+    if stage.wants("range/10000") {
+        stage.measure("range/10000", listing(&link, phase, LONG_PAGES, pods)).await?;
     }
+    beside_updates(stage, "range/updates", LONG_PAGES, &objects, pace).await
+}
+
+/// All pods in one answer.
+pub(super) async fn unlimited(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
+    if !stage.running.system.is_store() {
+        return Ok(());
+    }
+    let (link, phase, pods) = (stage.link.clone(), stage.scale.phase, stage.scale.pods);
+    fill(stage, PODS, pods, value_bytes).await?;
+    read_once(stage).await?;
+    for (row, clients) in UNLIMITED_ROWS {
+        if stage.wants(row) {
+            stage
+                .measure(row, listing_at(&link, Pace::full(clients, phase), Listing::Pages(0), pods))
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// So that no row is the first one to read the pods.
+async fn read_once(stage: &Stage<'_>) -> Result<u64, Error> {
+    tokio::time::timeout(stage.scale.row_time_max, objects_of(&stage.link, 0, PAGES)).await.unwrap_or(Ok(0))
+}
+
+/// Measures lists while the pods are updated at this pace, if the row is wanted.
+async fn beside_updates(
+    stage: &mut Stage<'_>,
+    row: &str,
+    how: Listing,
+    objects: &Rc<Objects>,
+    pace: Pace,
+) -> Result<(), Error> {
+    if !stage.wants(row) {
+        return Ok(());
+    }
+    // The last list may end long after the phase.
+    let (due, time) = (Rc::<Cell<Option<u64>>>::default(), stage.scale.scenario_time_max);
+    let updates = updating_until(stage, objects, Pace { time, ..pace }, due.clone());
+    let lists = listing_apart(stage.running.endpoints.clone(), pace.time, how, stage.scale.pods);
+    let (rate, p99_us) = (Cell::new(0.0), Cell::new(0));
+    let both = async {
+        let (began, before) = (SystemClock.now(), objects.updates());
+        // Those that are held up by then are still made, as they are the slowest; for the rate they come too late.
+        let lists = lists.inspect(|_| {
+            let seconds = (SystemClock.now() - began).as_secs_f64();
+            due.set(Some((seconds * UPDATES_PER_SEC) as u64));
+            rate.set((objects.updates() - before) as f64 / seconds);
+        });
+        let (lists, updates) = tokio::try_join!(lists, updates)?;
+        p99_us.set(updates.latency_us.value_at_quantile(0.99));
+        Ok(lists)
+    };
+    stage.measure(row, both).await?;
+    stage.extra(row, "updates/s", rate.get());
+    stage.extra(row, "their p99 ms", p99_us.get() as f64 / 1000.0);
     Ok(())
 }
 
@@ -100,13 +152,22 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
 pub(super) fn listing(
     link: &Rc<Link>,
     time: Duration,
-    streamed: bool,
+    how: Listing,
+    pods: u64,
+) -> impl Future<Output = Result<Driven, Error>> + use<> {
+    listing_at(link, Pace::full(1, time), how, pods)
+}
+
+fn listing_at(
+    link: &Rc<Link>,
+    pace: Pace,
+    how: Listing,
     pods: u64,
 ) -> impl Future<Output = Result<Driven, Error>> + use<> {
     let link = link.clone();
     async move {
-        let operation = move |turn: Turn| async move { list(&turn.link, 0, streamed, pods).await.map(Some) };
-        drive(&link, Pace::full(1, time), operation).await
+        let operation = move |turn: Turn| async move { list(&turn.link, 0, how, pods).await.map(Some) };
+        drive(&link, pace, operation).await
     }
 }
 
@@ -115,36 +176,43 @@ pub(super) fn listing(
 async fn listing_apart(
     endpoints: Vec<Endpoint>,
     time: Duration,
-    streamed: bool,
+    how: Listing,
     pods: u64,
 ) -> Result<Driven, Error> {
     let list = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         LocalSet::new().block_on(&runtime, async {
-            listing(&Rc::new(Link::open(&endpoints, 1).await?), time, streamed, pods).await
+            listing(&Rc::new(Link::open(&endpoints, 1).await?), time, how, pods).await
         })
     };
     tokio::task::spawn_blocking(list).await?
 }
 
 /// Lists the pods at a revision, or with 0 the newest, which have to be so many.
-pub(super) async fn list(link: &Link, revision: i64, streamed: bool, pods: u64) -> Result<u64, Error> {
-    let found = if streamed { stream(link, revision).await? } else { pages(link, revision).await? };
+pub(super) async fn list(link: &Link, revision: i64, how: Listing, pods: u64) -> Result<u64, Error> {
+    let found = objects_of(link, revision, how).await?;
     match found == pods {
         true => Ok(found),
         false => Err(format!("a list has {found} objects of {pods}").into()),
     }
 }
 
+async fn objects_of(link: &Link, revision: i64, how: Listing) -> Result<u64, Error> {
+    match how {
+        Listing::Pages(limit) => pages(link, revision, limit).await,
+        Listing::Stream => stream(link, revision).await,
+    }
+}
+
 /// Page by page, all at the revision of the first.
-async fn pages(link: &Link, mut revision: i64) -> Result<u64, Error> {
+async fn pages(link: &Link, mut revision: i64, limit: i64) -> Result<u64, Error> {
     let (mut key, range_end) = PODS.bounds();
     let mut found = 0;
     loop {
         let request = RangeRequest {
             key: key.clone(),
             range_end: range_end.clone(),
-            limit: PAGE_OBJECTS,
+            limit,
             revision,
             ..RangeRequest::default()
         };

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::Stage;
 use super::history::compact;
 use super::objects::{STRIDE, fill, filling};
-use super::pods::list;
+use super::pods::{Listing, PAGES, list};
 use super::watches::replay;
 use crate::connection::{Error, Link};
 use crate::drive::{Pace, Turn, drive};
@@ -36,8 +36,8 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     drive(&stage.link, filling(stage), updating).await?;
     let ([listed, streamed, watched, reclaimed], newest) = (ROWS, objects.newest());
     let earlier = newest - (newest - from) / 4;
-    once(stage, listed, async move |link| list(&link, earlier, false, count).await).await?;
-    once(stage, streamed, async move |link| list(&link, earlier, true, count).await).await?;
+    once(stage, listed, async move |link| list(&link, earlier, PAGES, count).await).await?;
+    once(stage, streamed, async move |link| list(&link, earlier, Listing::Stream, count).await).await?;
     once(stage, watched, async move |link| replay(&link, &objects, from, true).await).await?;
     once(stage, reclaimed, async move |link| compact(&link, newest, true).await.map(|()| count)).await
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::Stage;
 use super::objects::{MANY, Objects, Reads, creating, deleting, fill, reading, updating};
-use super::pods::{counting, listing, probing};
+use super::pods::{Listing, PAGES, counting, listing, probing};
 use super::watches::{Written, watched};
 use crate::connection::Error;
 use crate::drive::Pace;
@@ -46,8 +46,8 @@ pub(super) async fn measure(
     }
     let (link, keys, pace) = (stage.link.clone(), objects.len(), Pace::full(MANY, stage.scale.phase));
     match phase {
-        "list" => stage.measure(row, listing(&link, pace.time, false, keys)).await?,
-        "stream" => stage.measure(row, listing(&link, pace.time, true, keys)).await?,
+        "list" => stage.measure(row, listing(&link, pace.time, PAGES, keys)).await?,
+        "stream" => stage.measure(row, listing(&link, pace.time, Listing::Stream, keys)).await?,
         "count" => stage.measure(row, counting(&link, pace.time, keys)).await?,
         "probe" => stage.measure(row, probing(&link, pace.time)).await?,
         "watch" => watched(stage, row, WATCHERS, (objects, Written::Updates)).await.map(|()| None)?,
