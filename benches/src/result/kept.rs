@@ -66,6 +66,12 @@ const BELOW: [(&str, &str); 3] = [
     ("raw/append", "appended to a file, and fdatasync; a small one over zeros, as the engine's"),
     ("raw/engine", "the embedded engine, with its index and its upkeep"),
 ];
+const RANGES: [(&str, &str); 4] = [
+    ("range/10000", "pages of 10,000"),
+    ("range/updates", "the same under 2,000 updates/s"),
+    ("range/all", "all in one answer"),
+    ("range/all-4c", "for four clients at once"),
+];
 const PAIR: [&str; 3] = ["", "Orlop", "etcd 3.7.3"];
 
 type Number = fn(&Measurement) -> Option<f64>;
@@ -206,6 +212,18 @@ impl Results {
         )
     }
 
+    /// Rate and extra memory of long answers.
+    fn ranges(&self) -> String {
+        let line = |(row, name): (&str, &str)| {
+            let cells = |system| {
+                [self.rate(row, system), self.spread(row, system, |it| it.rss_extra_mib).unwrap().text(0)]
+            };
+            std::iter::once(name.to_owned()).chain(cells("orlop")).chain(cells("etcd")).collect()
+        };
+        let head = ["", "Orlop: objects a second", "extra MiB", "etcd: objects a second", "extra MiB"];
+        markdown(&head.map(String::from), RANGES.into_iter().map(line))
+    }
+
     /// CPU time of what the bench does by itself, without a server.
     fn below(&self) -> String {
         let line = |(load, name): (&str, &str)| {
@@ -269,6 +287,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("since", goals(&kept("since"))),
         ("objects", run.side_by_side(&SINGLE, &[("floor", "floor"), stores[0], stores[1], ("kine", "kine")])),
         ("lists", run.side_by_side(&SEVERAL, &stores)),
+        ("ranges", kept("ranges").ranges()),
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
         ("sizes", run.by_size()),
         ("kubebrain", run.beside_kubebrain()),

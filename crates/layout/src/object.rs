@@ -141,6 +141,11 @@ pub fn encode_key_only(key: &[u8], meta: &KeyMeta) -> Bytes {
     encode_without_value(key, &KeyMeta { lease: LeaseId::NONE, ..*meta })
 }
 
+/// How long [`encode_key_only`] makes it.
+pub fn key_only_len(key_len: usize, meta: &KeyMeta) -> usize {
+    KeyMeta { lease: LeaseId::NONE, ..*meta }.key_value_len(key_len, 0)
+}
+
 /// An encoded `KeyValue` with everything but its value.
 pub fn without_value(key_value: &Bytes) -> Result<Bytes, &'static str> {
     Ok(encode_without_value(key_in(key_value)?, &meta_of(key_value)?))

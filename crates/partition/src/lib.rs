@@ -79,7 +79,7 @@ pub use migration::{Arrival, Copied, Ending, Migration, MigrationFailure, Page, 
 pub use numbering::UNSHOWN_BYTES_MAX;
 pub use open::{BatchLimits, Candidate, OpenFailure, Presence, Settings, Store, World};
 pub use outcome::{BranchOutcome, OpOutcome, RangeOutcome, TxnOutcome};
-pub use reader::{Chunk, ChunkKeys, ChunkLimits, Facts, Listed, View};
+pub use reader::{Chunk, ChunkKeys, ChunkLimits, Extent, Facts, Listed, View};
 pub use replica::{Applied, Replica, event_of};
 pub use role::{Authority, Confirmed};
 pub use sequencer::Detached;

@@ -24,6 +24,11 @@ fn is_cut_first(op: &RangeOp) -> bool {
     in_key_order && op.filter == RangeFilter::default()
 }
 
+/// Whether the answer is the first versions of the range, in the order of their keys.
+pub(crate) fn is_in_key_order(op: &RangeOp) -> bool {
+    is_cut_first(op) && op.target == SortTarget::Key
+}
+
 /// How many versions of the range must be looked at, in the order of their keys, to answer it.
 pub(crate) fn versions_needed(op: &RangeOp) -> usize {
     match op.limit {

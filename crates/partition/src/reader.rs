@@ -1,5 +1,6 @@
 //! Reads at one exact revision: from the index while that reaches back so far, else from the object records.
 
+mod extent;
 mod objects;
 mod scanned;
 
@@ -19,6 +20,7 @@ use crate::pins::Pin;
 use crate::range::{certain_bytes, finish, value_bytes, versions_needed, wants_values};
 use crate::state::{Rest, Shared};
 use crate::values::Found;
+pub use extent::Extent;
 pub(crate) use scanned::KeptScans;
 
 /// One look at the index takes at most this many keys, so that a long list holds writers up for well under a
@@ -137,11 +139,15 @@ impl View {
             }
         }
         let count = if is_count_found { found.len() } else { count };
-        // What a transaction reads may not be published yet, and could still change.
-        if op.is_plain() && self.revision <= self.shared.published() {
+        if op.is_plain() && self.is_published() {
             self.remember_rest(op, &found, count)?;
         }
         Ok(Listed { view: self, op, found, count })
+    }
+
+    /// What a transaction reads may not be published yet, and could still change.
+    fn is_published(&self) -> bool {
+        self.revision <= self.shared.published()
     }
 
     /// Who reads a long list in pieces asks next for what the limit has cut off.

@@ -8,6 +8,7 @@ pub(crate) mod defragment;
 pub(crate) mod hash;
 pub(crate) mod kv;
 pub(crate) mod lease;
+mod long_range;
 pub(crate) mod maintenance;
 pub(crate) mod partitions;
 pub(crate) mod range_stream;

@@ -1,6 +1,7 @@
 package badinput
 
 import (
+	"bytes"
 	"fmt"
 	"io/fs"
 	"os"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -45,6 +47,27 @@ func TestAFlippedByteIsNamedAndNeverServed(t *testing.T) {
 	s.Restart()
 	for i := range keys {
 		s.mustHave(fmt.Sprintf("key%02d", i), valueOf(i))
+	}
+}
+
+// Megabytes of the answer are sent by then. Go's gRPC would say no more than "unexpected EOF" of a message that broke off.
+func TestDamageInTheMiddleOfALongRangeIsNamed(t *testing.T) {
+	s := start(t)
+	for i := range keys {
+		s.mustPut(fmt.Sprintf("key%02d", i), strings.Repeat(valueOf(i), 8))
+	}
+	// So that no value is in memory.
+	s.Stop()
+	s.Restart()
+	file, _ := largest(t, s.DataDir)
+	data, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	flip(t, file, int64(bytes.Index(data, []byte(valueOf(40)))))
+	_, err = s.kv.Range(s.context(), &pb.RangeRequest{Key: []byte("key"), RangeEnd: []byte("kez")})
+	if status.Code(err) != codes.DataLoss || !strings.Contains(err.Error(), "key40") {
+		t.Fatalf("unexpected answer: %v", err)
 	}
 }
 

@@ -2,6 +2,7 @@ package contract
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -16,6 +17,24 @@ func TestAnEmptyStoreIsAtRevisionOne(t *testing.T) {
 	}
 	if revision := p.put.ok(put("a", "1")).Header.Revision; revision != 2 {
 		t.Fatalf("the first write got revision %d, expected 2", revision)
+	}
+}
+
+// Orlop says how long such an answer is before it has read it.
+func TestRangesOfManyMegabytesAnswerAsEtcdDoes(t *testing.T) {
+	const keys = 80
+	p := start(t)
+	// Lengths on both sides of where protobuf takes a byte more for them.
+	lengths := []int{0, 100, 128, 16_360, 16_384, 500_000}
+	for i := range keys + 10 {
+		p.put.ok(put(fmt.Sprintf("long/%02d", i%keys), strings.Repeat("v", lengths[i%len(lengths)])))
+	}
+	for _, revision := range []int64{0, keys - 5} {
+		for _, limit := range []int64{0, keys - 10, keys, keys + 1} {
+			request := listAt("long/", revision)
+			request.Limit = limit
+			p.rng.ok(request)
+		}
 	}
 }
 

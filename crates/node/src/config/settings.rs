@@ -628,7 +628,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
         family: Family::Own,
         summary: "The most memory for requests and answers of one address",
         detail: "Above it, calls are refused with `etcdserver: too many requests`, and have not happened. Headers count as well, and what is watched. Answers count \
-                 until the client has taken them; one that is being made is finished, however large it is. Above twice as much, \
+                 until the client has taken them; one that is being made is finished, however large it is. \
+                 A long list is as a rule made piece by piece. Above twice as much, \
                  large answers of another server are thrown away, with `etcdserver: request timed out`.",
         set: |config, value| {
             let bytes = values::number(value, INFLIGHT_BYTES_MIN..=MEMORY_BYTES_MAX)?;

@@ -104,7 +104,7 @@ impl Caller {
         (Arc::new(call), others)
     }
 
-    /// Waits for the turn of a read of several keys, which has it until its answer is there, and then for room: answers are made
+    /// Waits for the turn of a read of several keys, which has it until its answer or a first piece is there, and then for room: answers are made
     /// faster than they are taken. Refused when there is none for long: the client may take none of them.
     pub(crate) async fn begin_list(
         &self,

@@ -19,17 +19,17 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 
-use super::message::{gathered, message_of, whole_answer};
+use super::message::{answer_in_pieces, gathered, message_of, whole_answer};
 use super::paths::{DELETE_RANGE, PUT, TXN};
 use super::services::Answering;
 use crate::backend::Backend;
 use crate::clients::AnswerRoom;
-use crate::rpc::kv::KvService;
+use crate::rpc::kv::{KvService, RangeAnswer};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// A method of the service. None of them looks at a call's metadata, or answers with any.
-type Method<Q, A> = fn(&KvService, tonic::Request<Q>) -> BoxFuture<'_, Result<tonic::Response<A>, Status>>;
+type Method<Q, A> = fn(&KvService, tonic::Request<Q>) -> BoxFuture<'_, Result<A, Status>>;
 
 /// The KV service.
 pub(super) struct DirectKv {
@@ -55,7 +55,9 @@ impl DirectKv {
         let is_plain = request.headers().get("grpc-encoding").is_none_or(|encoding| encoding == "identity");
         match request.uri().path() {
             TXN if is_plain => self.answer(TXN, request, |kv, request| kv.txn(request)),
-            RANGE if is_plain => self.answer(RANGE, request, |kv, request| kv.range(request)),
+            RANGE if is_plain => {
+                self.answer(RANGE, request, |kv, request| Box::pin(kv.answer_range(request)))
+            }
             PUT if is_plain => self.answer(PUT, request, |kv, request| kv.put(request)),
             DELETE_RANGE if is_plain => {
                 self.answer(DELETE_RANGE, request, |kv, request| kv.delete_range(request))
@@ -67,7 +69,7 @@ impl DirectKv {
     fn answer<Q, A>(&self, path: &'static str, request: Request<Body>, method: Method<Q, A>) -> Answering<'_>
     where
         Q: Message + Default + 'static,
-        A: Message + 'static,
+        A: Answer + 'static,
     {
         let (head, body) = request.into_parts();
         let extensions = head.extensions;
@@ -82,7 +84,7 @@ impl DirectKv {
                 return self.generated.clone().call(as_it_came(path, extensions, said)).await;
             };
             let request = tonic::Request::from_parts(MetadataMap::new(), extensions, message);
-            let response = method(&self.kv, request).await.and_then(response_of);
+            let response = method(&self.kv, request).await.and_then(A::into_body).map(response_of);
             Ok::<_, Infallible>(response.unwrap_or_else(Status::into_http))
         })
     }
@@ -97,16 +99,36 @@ fn as_it_came(path: &'static str, extensions: http::Extensions, said: Bytes) -> 
 /// An answer of so many bytes is encoded while other tasks wait. The largest has 2 GiB.
 const ENCODED_IN_TURN_BYTES_MAX: usize = 32 << 20;
 
-fn response_of<A: Message>(answer: tonic::Response<A>) -> Result<Response<Body>, Status> {
-    let trailers = only(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
-    let is_long = answer.get_ref().encoded_len() > ENCODED_IN_TURN_BYTES_MAX;
-    let mut message = without_holding_up(is_long, || framed(answer.get_ref()))?;
-    if let Some(room) = answer.extensions().get::<AnswerRoom>() {
-        message = room.clone().taken_by(message);
+/// What a method answers with.
+trait Answer {
+    /// The message, and the status behind it.
+    fn into_body(self) -> Result<Body, Status>;
+}
+
+impl<M: Message> Answer for tonic::Response<M> {
+    fn into_body(self) -> Result<Body, Status> {
+        let is_long = self.get_ref().encoded_len() > ENCODED_IN_TURN_BYTES_MAX;
+        let mut message = without_holding_up(is_long, || framed(self.get_ref()))?;
+        if let Some(room) = self.extensions().get::<AnswerRoom>() {
+            message = room.clone().taken_by(message);
+        }
+        Ok(whole_answer(message, only(Status::GRPC_STATUS, const { HeaderValue::from_static("0") })))
     }
-    let mut response = Response::new(whole_answer(message, trailers));
+}
+
+impl Answer for RangeAnswer {
+    fn into_body(self) -> Result<Body, Status> {
+        match self {
+            RangeAnswer::Whole(answer) => answer.into_body(),
+            RangeAnswer::InPieces(pieces) => Ok(answer_in_pieces(pieces)),
+        }
+    }
+}
+
+fn response_of(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     *response.headers_mut() = only(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    Ok(response)
+    response
 }
 
 /// One header, without room for more.

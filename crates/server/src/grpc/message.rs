@@ -1,10 +1,12 @@
 //! Bodies with one message, by gRPC's framing ("Length-Prefixed-Message" in its PROTOCOL-HTTP2.md).
 
 use bytes::{Buf, Bytes};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use http::HeaderMap;
-use http_body::Body as HttpBody;
-use http_body_util::{BodyExt, Full};
+use http_body::{Body as HttpBody, Frame};
+use http_body_util::{BodyExt, Full, StreamBody};
 use proto::codec::PREFIX_BYTES;
+use tonic::Status;
 use tonic::body::Body;
 
 /// All that a client says, in memory of its own, of at most twice its length. The body has to bound that length.
@@ -37,14 +39,33 @@ pub(crate) fn whole_answer(body: Bytes, trailers: HeaderMap) -> Body {
     }
 }
 
+/// The body of an answer that is made while it is sent. It ends well, or with the first error.
+pub(super) fn answer_in_pieces(pieces: BoxStream<'static, Result<Bytes, Status>>) -> Body {
+    let frames = stream::unfold(Some(pieces), |pieces| async move {
+        let mut pieces = pieces?;
+        Some(match pieces.next().await {
+            Some(Ok(piece)) => (Frame::data(piece), Some(pieces)),
+            Some(Err(status)) => (Frame::trailers(trailers(status)), None),
+            None => (Frame::trailers(trailers(Status::ok(""))), None),
+        })
+    });
+    Body::new(StreamBody::new(frames.fuse().map(Ok::<_, Status>)))
+}
+
+/// What ends a call with this status.
+pub(super) fn trailers(status: Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    // Its text is a header's value as it stands.
+    let _ = status.add_header(&mut trailers);
+    trailers
+}
+
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
     use std::pin::pin;
 
     use futures_util::FutureExt;
-    use http_body::Frame;
-    use http_body_util::StreamBody;
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::ReceiverStream;
 

@@ -7,13 +7,13 @@ use base::{Clock, Shutdown};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use prometheus_client::metrics::counter::Counter;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tracing::Span;
 
+use super::message::trailers;
 use crate::error::EtcdError;
 use crate::metrics::Method;
 use crate::trace;
@@ -131,11 +131,4 @@ impl HttpBody for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }
-}
-
-fn trailers(status: Status) -> HeaderMap {
-    let mut trailers = HeaderMap::new();
-    // Its text is a header's value as it stands.
-    let _ = status.add_header(&mut trailers);
-    trailers
 }

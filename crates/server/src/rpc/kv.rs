@@ -2,10 +2,13 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::future::OptionFuture;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{BoxStream, TryStreamExt};
 use model::{Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{RangeOutcome, ReadFailure, TxnOutcome, UserKeys};
+use prost::Message;
+use proto::codec::PREFIX_BYTES;
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest,
 };
@@ -15,6 +18,7 @@ use tonic::{Extensions, Request, Response, Status};
 use tracing::Instrument;
 
 use super::answer::{brings_little, in_room, sendable};
+use super::long_range::LongRange;
 use super::range_stream;
 use crate::admission::cost_bytes;
 use crate::backend::Backend;
@@ -33,7 +37,38 @@ const PAGE_KEYS_MAX: usize = 1000;
 /// The KV service.
 pub(crate) struct KvService(pub(crate) Arc<Backend>);
 
+/// The answer to a `Range`.
+pub(crate) enum RangeAnswer {
+    Whole(Response<RangeResponse>),
+    /// See [`LongRange::send`].
+    InPieces(BoxStream<'static, Result<Bytes, Status>>),
+}
+
 impl KvService {
+    /// Reads a range, or begins to where that is long.
+    pub(crate) async fn answer_range(&self, request: Request<RangeRequest>) -> Result<RangeAnswer, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let access = self.0.access(&extensions);
+        let serializable = request.serializable;
+        let op = from_proto::range(request)?;
+        access.read(&op.range)?;
+        self.0.hot.read(op.range.start());
+        let (backend, mut _turn) = (&self.0, None);
+        if !op.range.is_single() {
+            own_task().await;
+            // A count holds no more than a page does.
+            _turn = backend.begin_list(&extensions, op.count_only || is_page(&op)).await?;
+        }
+        backend.metrics.mvcc.ranges.inc();
+        match read(backend, &op, serializable, Turns::of(&extensions)).await? {
+            Read::Whole { newest, outcome, room } => {
+                sendable(to_proto::range(backend.identity().header(newest), outcome), room)
+                    .map(RangeAnswer::Whole)
+            }
+            Read::Long(range) => Ok(RangeAnswer::InPieces(range.send(backend.clone(), extensions.clone()))),
+        }
+    }
+
     /// Runs a transaction that the client may run and that the server has room for.
     async fn run(
         &self,
@@ -105,15 +140,14 @@ fn lists_all(txn: &Txn) -> bool {
 }
 
 /// What a read has found.
-struct Read {
-    newest: Revision,
-    outcome: RangeOutcome,
-    room: Option<AnswerRoom>,
+enum Read {
+    Whole { newest: Revision, outcome: RangeOutcome, room: Option<AnswerRoom> },
+    Long(Box<LongRange>),
 }
 
 /// Reads. The newest state is read again where it is compacted meanwhile: its owner does not know of readers elsewhere.
 async fn read(
-    backend: &Backend,
+    backend: &Arc<Backend>,
     op: &RangeOp,
     serializable: bool,
     turns: Option<&Turns>,
@@ -135,26 +169,36 @@ async fn read(
     }
 }
 
-/// After the newest state was compacted under so many `tries`. No client expects to hear that; it asks another server when this one is
-/// unavailable, as a leader is that has handed over.
+/// After the newest state was compacted under so many `tries`.
 pub(super) fn may_read_again(tries: usize) -> Result<(), ReadFailure> {
     match tries < READS_MAX {
         true => Ok(()),
-        false => Err(ReadFailure::Unavailable(
-            "the newest revision that this server knows is compacted".to_owned(),
-        )),
+        false => Err(newest_is_compacted()),
     }
+}
+
+/// No client expects to hear that the newest state is compacted. It asks again when the server is unavailable, and perhaps another one:
+/// this may be a leader that has handed over.
+pub(super) fn newest_is_compacted() -> ReadFailure {
+    ReadFailure::Unavailable("the revision that was the newest here is compacted".to_owned())
 }
 
 /// `None` when there is no room for the answer for long: nothing that the view shows is reclaimed meanwhile.
 async fn read_once(
-    backend: &Backend,
+    backend: &Arc<Backend>,
     op: &RangeOp,
     serializable: bool,
     turns: Option<&Turns>,
 ) -> Result<Option<Read>, ReadFailure> {
     let view = backend.view(op.revision, serializable).instrument(base::step("confirm")).await?;
     let read = async {
+        if is_list(op)
+            && op.limit != 1
+            && let Some(extent) = LongRange::extent(&view, op).await
+        {
+            let range = Box::pin(LongRange::begin(backend, view, op, extent)).await?;
+            return Ok(Some(Read::Long(Box::new(range))));
+        }
         let listed = view.list(op).await?;
         let (bytes, mut room) = (listed.value_bytes(), None);
         // A list has had its turn.
@@ -165,7 +209,7 @@ async fn read_once(
                 () = backend.clock.sleep(ROOM_TIME_MAX) => return Ok(None),
             }
         }
-        Ok(Some(Read { newest: view.newest(), outcome: listed.load().await?, room }))
+        Ok(Some(Read::Whole { newest: view.newest(), outcome: listed.load().await?, room }))
     };
     read.instrument(base::step("read")).await
 }
@@ -182,22 +226,16 @@ fn is_page(op: &RangeOp) -> bool {
 
 #[async_trait]
 impl Kv for KvService {
+    /// The generated server can only send what is there as a whole. Calls that are in order do not come this way.
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let (_, extensions, request) = request.into_parts();
-        let access = self.0.access(&extensions);
-        let serializable = request.serializable;
-        let op = from_proto::range(request)?;
-        access.read(&op.range)?;
-        self.0.hot.read(op.range.start());
-        let (backend, mut _turn) = (&self.0, None);
-        if !op.range.is_single() {
-            own_task().await;
-            // A count holds no more than a page does.
-            _turn = backend.begin_list(&extensions, op.count_only || is_page(&op)).await?;
+        match self.answer_range(request).await? {
+            RangeAnswer::Whole(answer) => Ok(answer),
+            RangeAnswer::InPieces(pieces) => {
+                let framed = Bytes::from(pieces.try_collect::<Vec<_>>().await?.concat());
+                let answer = RangeResponse::decode(framed.slice(PREFIX_BYTES..));
+                answer.map(Response::new).map_err(|error| Status::internal(error.to_string()))
+            }
         }
-        backend.metrics.mvcc.ranges.inc();
-        let Read { newest, outcome, room } = read(backend, &op, serializable, Turns::of(&extensions)).await?;
-        sendable(to_proto::range(backend.identity().header(newest), outcome), room)
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;

@@ -3,7 +3,7 @@
 //!
 //! All pieces show one revision. It is held only while one is read, so that a client that takes its time keeps nothing
 //! from being reclaimed: when history is given up beyond the revision meanwhile, the stream ends with the error
-//! that says so, as etcd's does, and never with keys missing.
+//! that says so, as etcd's does, and never with keys missing. A [long range](super::long_range) holds it for longer.
 
 mod cursor;
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use base::{Cancelled, begin_ahead, in_own_task};
 use futures_util::future::{BoxFuture, FutureExt, ready};
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use model::RangeOp;
 use partition::ReadFailure;
 use proto::spliced::{RangeResponse, RangeStreamResponse};
@@ -23,7 +23,7 @@ use crate::backend::Backend;
 use crate::clients::{Caller, Turns};
 use crate::error::EtcdError;
 use crate::failure;
-use cursor::Cursor;
+pub(super) use cursor::Cursor;
 
 /// So many pieces of one stream are read at a time, or wait for its client.
 const PIECES_AT_ONCE_MAX: usize = 3;
@@ -41,8 +41,18 @@ pub(crate) fn pieces(
     serializable: bool,
 ) -> BoxStream<'static, Piece> {
     let cursor = Cursor::new(backend.clone(), op, serializable);
+    let pieces = pieces_from(backend, extensions, cursor);
+    pieces.map_ok(|piece| RangeStreamResponse { range_response: Some(piece) }).boxed()
+}
+
+/// The pieces that `cursor` has before it. Nothing comes behind an error.
+pub(super) fn pieces_from(
+    backend: Arc<Backend>,
+    extensions: Extensions,
+    cursor: Cursor,
+) -> impl Stream<Item = Result<RangeResponse, Status>> {
     let pieces = Pieces { backend, extensions: Arc::new(extensions), cursor, begun: VecDeque::new() };
-    stream::try_unfold(pieces, Pieces::next).boxed()
+    stream::try_unfold(pieces, Pieces::next)
 }
 
 /// How far a stream has come.
@@ -57,7 +67,7 @@ struct Pieces {
 
 impl Pieces {
     /// The next piece, if there is one, and how far the stream has come with it.
-    async fn next(self) -> Result<Option<(RangeStreamResponse, Pieces)>, Status> {
+    async fn next(self) -> Result<Option<(RangeResponse, Pieces)>, Status> {
         if self.cursor.is_at_end() && self.begun.is_empty() {
             return Ok(None);
         }
@@ -68,7 +78,7 @@ impl Pieces {
         let mut pieces = in_own_task(self.begin_more()).await.map_err(stopped)?.map_err(failure::read)?;
         let first = pieces.begun.pop_front().expect("one is begun, unless the range was at its end");
         let piece = first.await.map_err(stopped)?.map_err(failure::read)?;
-        Ok(Some((RangeStreamResponse { range_response: Some(piece) }, pieces)))
+        Ok(Some((piece, pieces)))
     }
 
     /// Begins as many pieces as there are turns for. Where that leaves none, the next one is read here; and so is the first of a
@@ -108,4 +118,4 @@ async fn wait<'a>(
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

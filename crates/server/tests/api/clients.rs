@@ -235,8 +235,8 @@ async fn large_calls_that_are_refused_while_they_arrive_do_not_end_their_connect
 
 #[tokio::test]
 async fn who_does_not_take_its_answers_gets_no_further_ones() {
-    let server = TestServer::start_with(limited(|limits| limits.bytes_per_client_max = 20 << 20)).await;
-    for n in 0..8 {
+    let server = TestServer::start_with(limited(|limits| limits.bytes_per_client_max = 10 << 20)).await;
+    for n in 0..4 {
         server.put(&format!("k{n}"), &"v".repeat(1_000_000)).await;
     }
     let url = format!("http://{}", server.address);
@@ -254,7 +254,7 @@ async fn who_does_not_take_its_answers_gets_no_further_ones() {
         }
     }
     assert_eq!(error.unwrap().message(), "etcdserver: too many requests");
-    assert!((2..=5).contains(&held.len()), "{} answers of 8 MB within 20 MiB", held.len());
+    assert!((2..=5).contains(&held.len()), "{} answers of 4 MB within 10 MiB", held.len());
     drop(held);
     eventually(async || server.try_put(put_of("a", "1")).await.ok()).await;
     server.stop().await;

@@ -179,6 +179,27 @@ async fn an_answer_counts_until_all_of_it_is_taken() {
     server.stop().await;
 }
 
+/// Else kube-apiserver could not write while it takes a list of all pods.
+#[tokio::test]
+async fn a_long_range_that_is_not_taken_counts_with_one_piece() {
+    let server = TestServer::start_with(limited(|limits| limits.bytes_per_client_max = 8 << 20)).await;
+    for key in 0..100 {
+        server.put(&format!("k{key}"), &"v".repeat(100_000)).await;
+    }
+    for window in [0, 1] {
+        let mut narrow = Narrow::connect(server.address, window).await;
+        let mut answered = 0;
+        for _ in 0..30 {
+            narrow.ask("POST", "/etcdserverpb.KV/Range", Some(&message_of(&all()))).await;
+            answered += usize::from(narrow.answered().await);
+        }
+        assert!((12..=16).contains(&answered), "{answered} answers of 10 MB within 8 MiB, window {window}");
+        drop(narrow);
+        assert_eq!(eventually(async || server.range(all()).await.ok()).await.kvs.len(), 100);
+    }
+    server.stop().await;
+}
+
 #[tokio::test]
 async fn large_answers_are_made_as_those_before_them_are_taken() {
     const CALLS: usize = 80;

@@ -1,6 +1,6 @@
 //! Cuts a range into the pieces of a stream.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use model::{KeyRange, RangeOp, ReadRevision, Revision};
 use partition::{ChunkKeys, ChunkLimits, ReadFailure, View};
@@ -14,11 +14,15 @@ const FIRST_PIECE_KEYS: usize = 10;
 /// Later ones grow to this size: from files larger ones are no faster, and a client that takes its time keeps a few of them in
 /// memory; from TiKV each costs a round trip.
 const STREAM_PIECE_BYTES_MAX: usize = 512 << 10;
+/// Those of one long message from TiKV, of which the client can use nothing before the last round trip.
+const FAR_PIECE_BYTES_MAX: usize = 2 << 20;
 
 /// Where the next piece begins. After an error it is of no more use.
 #[derive(Clone)]
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     backend: Arc<Backend>,
+    /// Read in for as long as somebody holds it: a new one cannot be had of a revision that was compacted meanwhile.
+    held: Weak<View>,
     serializable: bool,
     keys_only: bool,
     count_only: bool,
@@ -31,11 +35,12 @@ pub(super) struct Cursor {
     keys_max: usize,
     keys_found: usize,
     keys_per_piece: usize,
+    bytes_per_piece: usize,
 }
 
 /// A piece without its values. It holds their revision.
 pub(super) struct Unread {
-    view: View,
+    view: Arc<View>,
     keys: ChunkKeys,
     response: RangeResponse,
 }
@@ -49,7 +54,9 @@ impl Unread {
 impl Cursor {
     pub(super) fn new(backend: Arc<Backend>, op: RangeOp, serializable: bool) -> Cursor {
         Cursor {
+            bytes_per_piece: backend.config.max_request_bytes.min(STREAM_PIECE_BYTES_MAX),
             backend,
+            held: Weak::new(),
             serializable,
             keys_only: op.keys_only,
             count_only: op.count_only,
@@ -62,6 +69,21 @@ impl Cursor {
         }
     }
 
+    /// At the revision of `view`, whatever `op` says, and with full pieces from the first one on: a key and its value have
+    /// `mean_bytes`.
+    pub(crate) fn in_view(backend: Arc<Backend>, op: RangeOp, view: &Arc<View>, mean_bytes: usize) -> Cursor {
+        let bytes_per_piece =
+            if backend.config.reads_ahead { FAR_PIECE_BYTES_MAX } else { STREAM_PIECE_BYTES_MAX };
+        Cursor {
+            held: Arc::downgrade(view),
+            revision: ReadRevision::At(view.revision()),
+            newest: Some(view.newest()),
+            keys_per_piece: bytes_per_piece.div_ceil(mean_bytes.max(1)),
+            bytes_per_piece,
+            ..Cursor::new(backend, op, true)
+        }
+    }
+
     pub(super) fn is_at_start(&self) -> bool {
         self.newest.is_none()
     }
@@ -71,7 +93,7 @@ impl Cursor {
     }
 
     /// The next piece with its values.
-    pub(super) async fn read(&mut self) -> Result<RangeResponse, ReadFailure> {
+    pub(crate) async fn read(&mut self) -> Result<RangeResponse, ReadFailure> {
         let (before, mut tries) = (self.clone(), 0);
         loop {
             tries += 1;
@@ -88,8 +110,13 @@ impl Cursor {
 
     /// Finds the keys of the next piece, and goes behind them. Only the last piece says who answers, and how many keys the range has.
     pub(super) async fn find(&mut self) -> Result<Unread, ReadFailure> {
-        // What was the newest revision is asked once. The state at a revision never changes.
-        let view = self.backend.view(self.revision, self.serializable || !self.is_at_start()).await?;
+        let view = match self.held.upgrade() {
+            Some(held) => held,
+            // What was the newest revision is asked once. The state at a revision never changes.
+            None => {
+                Arc::new(self.backend.view(self.revision, self.serializable || !self.is_at_start()).await?)
+            }
+        };
         self.revision = ReadRevision::At(view.revision());
         let newest = *self.newest.get_or_insert(view.newest());
         let (keys, rest) = match self.rest.take() {
@@ -118,7 +145,7 @@ impl Cursor {
     fn limits(&self) -> ChunkLimits {
         ChunkLimits {
             keys_max: self.keys_per_piece.min(self.keys_max - self.keys_found),
-            bytes_max: self.backend.config.max_request_bytes.min(STREAM_PIECE_BYTES_MAX),
+            bytes_max: self.bytes_per_piece,
             keys_only: self.keys_only,
         }
     }
@@ -126,7 +153,7 @@ impl Cursor {
     /// Aims the next piece at its largest size: twice as many keys while pieces are much smaller. No piece is much larger, because
     /// it takes no further key beyond it.
     fn adapt(&mut self, bytes: usize) {
-        if bytes < self.limits().bytes_max / 2 {
+        if bytes < self.bytes_per_piece / 2 {
             self.keys_per_piece = self.keys_per_piece.saturating_mul(2);
         }
     }

@@ -3,8 +3,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
-use engine::MemoryEngine;
 use engine::fault::{Delay, FaultEngine, ReadFault};
+use engine::{Engine, MemoryEngine};
 use layout::KeySpace;
 use model::{Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
 use partition::{Authority, Confirmed, NotConfirmed, Presence, Settings, Store, World};
@@ -98,10 +98,14 @@ async fn the_leader_is_asked_once_for_all_pieces_and_not_for_serializable_ones()
 
 /// A server that asks its engine for every value.
 async fn forgetful(delay: Delay) -> (Arc<FaultEngine>, Server) {
+    forgetful_at(delay, ManualClock::default()).await
+}
+
+pub(crate) async fn forgetful_at(delay: Delay, clock: ManualClock) -> (Arc<FaultEngine>, Server) {
     let engine = Arc::new(FaultEngine::with_delay(Arc::new(MemoryEngine::new()), delay));
     let world = World {
         engine: engine.clone(),
-        clock: Arc::new(ManualClock::default()),
+        clock: Arc::new(clock),
         random: Arc::new(SeededRandom::new(1)),
         supervisor: Supervisor::new(Shutdown::new()),
     };
@@ -156,7 +160,7 @@ fn keys_of(pieces: impl IntoIterator<Item = Piece>) -> Vec<usize> {
     keys.map(|key| str::from_utf8(&key).unwrap().parse().unwrap()).collect()
 }
 
-fn at_once() -> Delay {
+pub(crate) fn at_once() -> Delay {
     Arc::new(|_| ready(()).boxed())
 }
 
@@ -211,18 +215,30 @@ async fn nothing_comes_behind_a_piece_that_could_not_be_read() {
     assert_eq!(stream.map(|piece| piece.is_ok()).collect::<Vec<_>>().await, [false]);
 }
 
+/// Whether what the first transaction has written to `key` is gone from the engine after ten seconds. A physical compaction does not
+/// tell: it waits for no reader.
+pub(crate) async fn is_reclaimed_soon(engine: &FaultEngine, clock: &ManualClock, key: &[u8]) -> bool {
+    for _ in 0..1000 {
+        clock.advance(Duration::from_millis(10));
+        tokio::task::yield_now().await;
+    }
+    let object = KeySpace::new("").unwrap().object_key(key, Revision::FIRST.next());
+    engine.get_many(&[object]).await.unwrap() == [None]
+}
+
 #[tokio::test]
 async fn pieces_that_wait_for_their_client_keep_nothing_from_being_reclaimed() {
-    let (_, server) = forgetful(at_once()).await;
+    let clock = ManualClock::default();
+    let (engine, server) = forgetful_at(at_once(), clock.clone()).await;
     let mut stream = under_way(&server, &Arc::default()).await;
     stream.next().await.unwrap().unwrap();
     let Store { keys, system, .. } = &server.shared.backend.store;
     for _ in 0..2 {
         keys.txn(Txn::only(put(KEYS - 1))).await.unwrap();
     }
+    assert!(!is_reclaimed_soon(&engine, &clock, b"999").await);
     system.compact(keys.revision()).await.unwrap();
-    // A backstop: nothing here takes time.
-    tokio::time::timeout(Duration::from_secs(60), keys.reclaimed(keys.revision())).await.unwrap().unwrap();
+    assert!(is_reclaimed_soon(&engine, &clock, b"999").await);
     let last = stream.collect::<Vec<_>>().await.pop().unwrap();
     assert_eq!(last.unwrap_err().message(), EtcdError::Compacted.text());
 }
