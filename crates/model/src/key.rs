@@ -169,6 +169,11 @@ impl KeyRange {
         (!rest.is_empty()).then_some(rest)
     }
 
+    /// The part of the range before `rest`, which begins within it.
+    pub fn before(&self, rest: &KeyRange) -> KeyRange {
+        KeyRange { start: self.start.clone(), end: RangeEnd::Before(rest.start.clone()) }
+    }
+
     /// Whether some key can be in both ranges.
     pub fn overlaps(&self, other: &KeyRange) -> bool {
         !self.is_empty()

@@ -139,26 +139,22 @@ impl View {
             }
         }
         let count = if is_count_found { found.len() } else { count };
-        if op.is_plain() && self.is_published() {
-            self.remember_rest(op, &found, count)?;
+        if op.is_plain()
+            && count > op.limit
+            && let Some(last) = op.limit.checked_sub(1).and_then(|last| found.get(last))
+            && let Some(rest) = op.range.rest_after(&self.key_of(last)?)
+        {
+            self.remember_rest(&rest, count - op.limit);
         }
         Ok(Listed { view: self, op, found, count })
     }
 
-    /// What a transaction reads may not be published yet, and could still change.
-    fn is_published(&self) -> bool {
-        self.revision <= self.shared.published()
-    }
-
     /// Who reads a long list in pieces asks next for what the limit has cut off.
-    fn remember_rest(&self, op: &RangeOp, found: &[Found], count: usize) -> Result<(), ReadFailure> {
-        let last = op.limit.checked_sub(1).and_then(|last| found.get(last));
-        if let (Some(last), Some(left @ 1..)) = (last, count.checked_sub(op.limit))
-            && let Some(rest) = op.range.rest_after(&self.key_of(last)?)
-        {
-            self.shared.rests.remember(self.revision, &rest, left);
+    fn remember_rest(&self, rest: &KeyRange, count: usize) {
+        // What a transaction reads may not be published yet, and could still change.
+        if count > 0 && self.revision <= self.shared.published() {
+            self.shared.rests.remember(self.revision, rest, count);
         }
-        Ok(())
     }
 
     /// The encoded `KeyValue`s of the first keys in `range`, at most `keys_max` and about `bytes_max`, and what is
@@ -282,15 +278,8 @@ impl View {
     }
 
     fn page_of_index(&self, range: &KeyRange, limits: ChunkLimits) -> Option<Page> {
-        let state = self.shared.state.read();
-        if self.revision < state.history.index_floor() {
-            return None;
-        }
-        let space = &self.shared.space;
-        let mut found = Vec::new();
-        let mut bytes = 0;
-        let mut last = None;
-        state.index.visit(range, self.revision, |key, meta| {
+        let (space, mut found, mut bytes) = (&self.shared.space, Vec::new(), 0);
+        let rest = self.look_while(range, |key, meta| {
             found.push(match limits.keys_only {
                 true => Found::key_only(key, meta),
                 false => {
@@ -298,13 +287,31 @@ impl View {
                 }
             });
             bytes += meta.value_len as usize;
-            if found.len() < limits.keys_max && (limits.keys_only || bytes < limits.bytes_max) {
+            found.len() < limits.keys_max && (limits.keys_only || bytes < limits.bytes_max)
+        })?;
+        Some(Page { found, rest })
+    }
+
+    /// Gives `take` the keys of `range` for as long as it answers that it wants another, under one hold of the lock. Returns what is left of the range;
+    /// the outer `None`: the index has forgotten the revision.
+    fn look_while(
+        &self,
+        range: &KeyRange,
+        mut take: impl FnMut(&[u8], KeyMeta) -> bool,
+    ) -> Option<Option<KeyRange>> {
+        let state = self.shared.state.read();
+        if self.revision < state.history.index_floor() {
+            return None;
+        }
+        let mut last = None;
+        state.index.visit(range, self.revision, |key, meta| {
+            if take(key, meta) {
                 return ControlFlow::Continue(());
             }
             last = Key::new(Bytes::copy_from_slice(key)).ok();
             ControlFlow::Break(())
         });
-        Some(Page { found, rest: last.and_then(|last| range.rest_after(&last)) })
+        Some(last.and_then(|last| range.rest_after(&last)))
     }
 }
 

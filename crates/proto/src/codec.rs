@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
@@ -17,13 +17,18 @@ const YIELD_BYTES: usize = 32 << 10;
 /// Whether a message is compressed, and its length: before each message ("Length-Prefixed-Message" in gRPC's PROTOCOL-HTTP2.md).
 pub const PREFIX_BYTES: usize = 5;
 
+/// What comes before a message of this length that is not compressed.
+pub fn prefix(length: u32) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = length.to_be_bytes();
+    [0, a, b, c, d]
+}
+
 /// A message behind its prefix, in room of its size. Fails for one of 4 GiB or more.
 pub fn framed(message: &impl Message) -> Result<Bytes, Status> {
     let length = message.encoded_len();
     let stated = u32::try_from(length).map_err(|_| Status::internal("the message is too long"))?;
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-    bytes.put_u8(0);
-    bytes.put_u32(stated);
+    bytes.extend(prefix(stated));
     message
         .encode(&mut bytes)
         .map_err(|error| Status::internal(format!("could not encode the message: {error}")))?;

@@ -1,10 +1,7 @@
 //! How large the answer to a range is, from the index alone.
 
-use std::ops::ControlFlow;
-
-use bytes::Bytes;
 use layout::object::key_only_len;
-use model::{Key, KeyRange, RangeOp};
+use model::{KeyRange, RangeOp};
 
 use super::{KEYS_PER_LOOK_MAX, View};
 use crate::error::ReadFailure;
@@ -34,31 +31,16 @@ impl View {
             if extent.keys > 0 {
                 tokio::task::yield_now().await;
             }
-            let next =
-                self.extent_in_index(&range, KEYS_PER_LOOK_MAX.min(limit - extent.keys), op.keys_only)?;
-            extent = Extent { keys: extent.keys + next.keys, bytes: extent.bytes + next.bytes, ..next };
+            let keys_max = limit.min(extent.keys + KEYS_PER_LOOK_MAX);
+            extent.rest = self.look_while(&range, |key, meta| {
+                extent.keys += 1;
+                extent.bytes += field_len(match op.keys_only {
+                    true => key_only_len(key.len(), &meta),
+                    false => meta.key_value_len(key.len(), meta.value_len as usize),
+                });
+                extent.keys < keys_max
+            })?;
         }
-        Some(extent)
-    }
-
-    fn extent_in_index(&self, range: &KeyRange, keys_max: usize, keys_only: bool) -> Option<Extent> {
-        let state = self.shared.state.read();
-        if self.revision < state.history.index_floor() {
-            return None;
-        }
-        let mut extent = Extent { keys: 0, bytes: 0, rest: None };
-        state.index.visit(range, self.revision, |key, meta| {
-            extent.keys += 1;
-            extent.bytes += field_len(match keys_only {
-                true => key_only_len(key.len(), &meta),
-                false => meta.key_value_len(key.len(), meta.value_len as usize),
-            });
-            if extent.keys < keys_max {
-                return ControlFlow::Continue(());
-            }
-            extent.rest = Key::new(Bytes::copy_from_slice(key)).ok().and_then(|last| range.rest_after(&last));
-            ControlFlow::Break(())
-        });
         Some(extent)
     }
 
@@ -66,9 +48,7 @@ impl View {
     pub async fn count_behind(&self, extent: &Extent) -> Result<usize, ReadFailure> {
         let Some(rest) = &extent.rest else { return Ok(0) };
         let count = self.count(rest).await?;
-        if count > 0 && self.is_published() {
-            self.shared.rests.remember(self.revision, rest, count);
-        }
+        self.remember_rest(rest, count);
         Ok(count)
     }
 }

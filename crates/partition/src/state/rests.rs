@@ -44,8 +44,7 @@ impl Rests {
         let of_list = rests.iter().filter(|rest| is_of_list(rest, revision, range));
         let before = of_list.filter(|(_, of, _)| of.contains(range.start()));
         let (_, of, count) = before.max_by_key(|(_, of, _)| of.start())?;
-        let skipped = KeyRange::between(&Key::new(of.start().clone()).ok()?, range.start().clone());
-        Some(Rest { count: *count, skipped })
+        Some(Rest { count: *count, skipped: of.before(range) })
     }
 }
 

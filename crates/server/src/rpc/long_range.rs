@@ -14,7 +14,7 @@ use base::begin_ahead;
 use bytes::Bytes;
 use futures_util::future::ready;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use model::{Key, KeyRange, RangeOp, ReadRevision};
+use model::{RangeOp, ReadRevision};
 use partition::{Extent, RangeOutcome, ReadFailure, View};
 use tonic::{Extensions, Status};
 
@@ -58,7 +58,7 @@ impl LongRange {
             RangeOutcome { versions: Vec::new(), more: left_out > 0, count: extent.keys + left_out };
         let without_keys = to_proto::range(backend.identity().header(view.newest()), outcome);
         let envelope = Envelope::new(without_keys, extent.bytes)?;
-        let range = extent.rest.map_or_else(|| op.range.clone(), |rest| before(&op.range, &rest));
+        let range = extent.rest.map_or_else(|| op.range.clone(), |rest| op.range.before(&rest));
         let view = Arc::new(view);
         let all_of_it = RangeOp { keys_only: op.keys_only, ..RangeOp::of(range) };
         let mut cursor =
@@ -91,13 +91,5 @@ impl LongRange {
             }
         });
         envelope.around(stream::once(ready(Ok(first))).chain(others).boxed()).boxed()
-    }
-}
-
-/// What `range` has before its `rest`.
-fn before(range: &KeyRange, rest: &KeyRange) -> KeyRange {
-    match Key::new(range.start().clone()) {
-        Ok(start) => KeyRange::between(&start, rest.start().clone()),
-        Err(_) => KeyRange::below(rest.start().clone()),
     }
 }

@@ -3,11 +3,12 @@
 //! Go's gRPC calls a message that breaks off `Internal`, and does not look at the status behind it. But clients act on that: they
 //! ask another server, or begin their list anew.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use futures_util::future::ready;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use partition::{ANSWER_BYTES_MAX, ReadFailure};
 use prost::Message;
+use proto::codec::prefix;
 use proto::spliced::RangeResponse;
 use tonic::Status;
 
@@ -35,9 +36,7 @@ impl Envelope {
     pub(super) fn new(mut without_keys: RangeResponse, keys_bytes: usize) -> Result<Envelope, ReadFailure> {
         let length = without_keys.encoded_len() + keys_bytes;
         let stated = u32::try_from(length).ok().filter(|_| length <= ANSWER_BYTES_MAX);
-        // It is not compressed.
-        let mut head = vec![0];
-        head.put_u32(stated.ok_or(ReadFailure::TooLarge(length))?);
+        let mut head = prefix(stated.ok_or(ReadFailure::TooLarge(length))?).to_vec();
         head.extend(
             RangeResponse { header: without_keys.header.take(), ..Default::default() }.encode_to_vec(),
         );

@@ -1,9 +1,10 @@
 use base::ManualClock;
 use engine::fault::{FaultEngine, ReadFault};
-use model::{LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
+use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
 use proto::codec::framed;
 use proto::etcdserverpb::range_request::SortOrder;
 use proto::etcdserverpb::{LeaseGrantRequest, RangeRequest};
+use proto::service::kv_server::Kv;
 use proto::service::lease_server::Lease;
 use tonic::Request;
 
@@ -119,6 +120,13 @@ async fn it_has_the_very_bytes_of_the_answer_that_is_made_at_once() {
         let (pieces, whole) = filled.both(request.clone()).await;
         assert!(rest_of(pieces).await == (whole, None), "{request:?}");
     }
+}
+
+#[tokio::test]
+async fn the_generated_service_puts_the_pieces_together() {
+    let filled = Filled::new().await;
+    let answer = KvService(filled.backend.clone()).range(Request::new(all())).await.unwrap();
+    assert!(framed(answer.get_ref()).unwrap() == filled.both(all()).await.1);
 }
 
 #[tokio::test]
