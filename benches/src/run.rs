@@ -29,7 +29,7 @@ pub(crate) struct Options {
     /// A few minutes: small stores, and without --load only a choice of rows
     #[arg(long)]
     quick: bool,
-    /// Systems, of floor, floor-one-thread, orlop (and orlop-100: with so many partitions), etcd, kine, tikv-1 (and tikv-2, ...: so many front ends)
+    /// Systems, of floor, floor-one-thread, orlop (and orlop-100: with so many partitions), etcd, etcd-3 (three members), kine, tikv-1 (and tikv-2, ...: so many front ends)
     /// [default, without --peer: orlop and etcd in most rows, the others in some]
     #[arg(long = "system", value_delimiter = ',', value_name = "NAME", value_parser = System::parse)]
     systems: Vec<System>,
@@ -112,8 +112,8 @@ async fn measure(options: Options) -> Result<(), Error> {
     }
     let (load, processors) = cost::machine();
     let by_tls = if options.tls { ", by TLS" } else { "" };
-    let on_tikv = options.programs.tikv.unusual();
-    let mut results = Results::new(format!("{scale}{by_tls}{on_tikv}"), load, processors);
+    let unusual = options.programs.unusual();
+    let mut results = Results::new(format!("{scale}{by_tls}{unusual}"), load, processors);
     let chosen = scenarios.iter().filter(|scenario| scenario.rows.iter().any(|row| rows.want(row)));
     let mut files = Vec::new();
     for (scenario, round) in scenario::turns(chosen.collect(), &scale) {
@@ -289,7 +289,7 @@ mod tests {
         let (scenarios, rows) = (scenario::all(&Scale::full()), Rows::new(&["get".to_owned()], false));
         let mut results = crate::result::tests::results(&[("orlop", &[(10, 1.0)])]);
         let mut fails = |system| note(Err("no port".into()), (&scenarios[0], &rows), &system, &mut results);
-        assert!(fails(System::Etcd).is_err());
+        assert!(fails(System::Etcd(1)).is_err());
         fails(System::Orlop(1)).unwrap();
         let [Missing { row, reason, .. }] = results.missing.as_slice() else { panic!() };
         assert_eq!((row.as_str(), reason.as_str()), ("get/512b-1c", "no port"));

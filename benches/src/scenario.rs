@@ -5,6 +5,7 @@ mod aged;
 mod cold;
 mod fleet;
 mod history;
+mod latency;
 mod objects;
 mod pods;
 mod raw;
@@ -50,6 +51,7 @@ enum Play {
     Scattered,
     Start,
     Fleet,
+    Latency,
     Takeover { row: &'static str, going: takeover::Going },
     Raw,
     Aged,
@@ -246,6 +248,8 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     add("start", "the start of a server on many keys", &rows, 512, Play::Start);
     let about = "what each server of a fleet pays, by where clients are and who owns their keys";
     add("fleet", about, &fleet::rows(), 512, Play::Fleet);
+    let about = "one request by itself, and beside 1,000 creates a second: for --round-trip";
+    add("latency", about, &latency::ROWS, 512, Play::Latency);
     let about = "how long clients of the other servers wait when the leader of a fleet goes, or an owner";
     for (row, going) in takeover::ROWS {
         add(row, about, &[row], 512, Play::Takeover { row, going });
@@ -299,19 +303,20 @@ impl Scenario {
         use System::{Etcd, Floor, Kine, Orlop, Tikv};
         match (self.play, self.value_bytes) {
             (Play::Objects { clients: objects::MANY }, 512) => {
-                vec![Floor(0), Orlop(1), Etcd, Kine, Tikv(1), Tikv(2), Tikv(3), Tikv(4)]
+                vec![Floor(0), Orlop(1), Etcd(1), Kine, Tikv(1), Tikv(2), Tikv(3), Tikv(4)]
             }
-            (Play::Objects { clients: 1 }, 512) => vec![Floor(0), Orlop(1), Etcd, Kine],
-            (Play::Objects { .. } | Play::NodeLeases, _) => vec![Floor(0), Orlop(1), Etcd],
-            (Play::KubeBrain, _) => vec![Orlop(1), Etcd, Kine, Tikv(3)],
-            (Play::WatchFanOut(_), _) => vec![Orlop(1), Etcd, Tikv(3)],
+            (Play::Objects { clients: 1 }, 512) => vec![Floor(0), Orlop(1), Etcd(1), Kine],
+            (Play::Objects { .. } | Play::NodeLeases, _) => vec![Floor(0), Orlop(1), Etcd(1)],
+            (Play::KubeBrain, _) => vec![Orlop(1), Etcd(1), Kine, Tikv(3)],
+            (Play::WatchFanOut(_), _) => vec![Orlop(1), Etcd(1), Tikv(3)],
             (Play::Fleet, _) => vec![Tikv(2), Tikv(3)],
+            (Play::Latency, _) => vec![Etcd(3), Tikv(3)],
             (Play::Takeover { .. }, _) => vec![Tikv(3)],
             (Play::Raw, _) => vec![Floor(0), Tikv(1)],
-            (Play::Aged, _) => vec![Orlop(1), Etcd, Tikv(1)],
+            (Play::Aged, _) => vec![Orlop(1), Etcd(1), Tikv(1)],
             (Play::Size { keys: 100_000 }, _) => vec![Orlop(1), Orlop(10), Orlop(100), Orlop(1000)],
             (Play::Size { .. }, _) => vec![Orlop(1)],
-            _ => vec![Orlop(1), Etcd],
+            _ => vec![Orlop(1), Etcd(1)],
         }
     }
 
@@ -341,6 +346,7 @@ impl Scenario {
             Play::Pods => pods::play(stage, self.value_bytes).await,
             Play::Unlimited => pods::unlimited(stage, self.value_bytes).await,
             Play::WatchFanOut(fan_out) => watches::fan_out(stage, fan_out, self.value_bytes).await,
+            Play::Latency => latency::play(stage, self.value_bytes).await,
             Play::WatchIdle => watches::idle(stage).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,
             Play::Expiry { row, lease_keys } => {

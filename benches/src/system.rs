@@ -3,6 +3,7 @@
 mod arguments;
 mod child;
 pub(crate) mod floor;
+mod network;
 mod tikv;
 mod tls;
 
@@ -16,11 +17,13 @@ use proto::operator::{ListRequest, ListResponse, MoveRequest, MoveResponse, Part
 use crate::connection::{Connection, Endpoint, Error};
 use crate::cost::{self, Cost};
 use crate::requests;
+use arguments::PeerUrls;
 use child::Child;
+use network::Network;
 use tikv::{Tikv, TikvOptions};
 use tls::Tls;
 
-/// Where the programs are.
+/// Where the programs are, and how far apart they run.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Programs {
     /// The program orlop
@@ -34,6 +37,18 @@ pub(crate) struct Programs {
     kine: PathBuf,
     #[command(flatten)]
     pub(crate) tikv: TikvOptions,
+    /// Milliseconds there and back between any two servers, members of etcd, stores and PD; a write of TiKV takes as many again, as
+    /// with replicas. Clients stay beside their servers
+    #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "real_tikv", value_parser = clap::value_parser!(u64).range(..=1000))]
+    round_trip: u64,
+}
+
+impl Programs {
+    /// What of this belongs into the description of a run.
+    pub(crate) fn unusual(&self) -> String {
+        let apart = (self.round_trip > 0).then(|| format!(", round trips of {} ms", self.round_trip));
+        self.tikv.unusual() + &apart.unwrap_or_default()
+    }
 }
 
 /// One system, by what starts it.
@@ -45,8 +60,8 @@ pub(crate) enum System {
     Orlop(usize),
     /// Orlop on TiKV, by so many processes.
     Tikv(usize),
-    /// etcd, one member.
-    Etcd,
+    /// etcd, of so many members.
+    Etcd(usize),
     /// kine on SQLite, made to sync each transaction.
     Kine,
     /// Something that runs already.
@@ -75,10 +90,11 @@ impl System {
             "floor" => Ok(System::Floor(0)),
             "floor-one-thread" => Ok(System::Floor(1)),
             "orlop" => Ok(System::Orlop(1)),
-            "etcd" => Ok(System::Etcd),
+            "etcd" => Ok(System::Etcd(1)),
+            "etcd-3" => Ok(System::Etcd(3)),
             "kine" => Ok(System::Kine),
             _ => Err(format!(
-                "there is no such system; there are floor, floor-one-thread, orlop, orlop-2 to orlop-{PARTITIONS_MAX}, etcd, kine, \
+                "there is no such system; there are floor, floor-one-thread, orlop, orlop-2 to orlop-{PARTITIONS_MAX}, etcd, etcd-3, kine, \
                  tikv-1, tikv-2, ..."
             )),
         }
@@ -105,7 +121,8 @@ impl System {
             System::Orlop(1) => "orlop".into(),
             System::Orlop(count) => format!("orlop-{count}"),
             System::Tikv(count) => format!("tikv-{count}"),
-            System::Etcd => "etcd".into(),
+            System::Etcd(1) => "etcd".into(),
+            System::Etcd(count) => format!("etcd-{count}"),
             System::Kine => "kine".into(),
             System::Peer { name, .. } => name.clone(),
         }
@@ -141,6 +158,8 @@ impl System {
             endpoints: Vec::new(),
             tls: by_tls.then(|| Tls::new(dir)).transpose()?,
             value_bytes,
+            network: Network::new(Duration::from_millis(programs.round_trip)),
+            peers: Vec::new(),
             store: None,
             front: Vec::new(),
         };
@@ -157,6 +176,9 @@ pub(crate) struct Running {
     pub(crate) endpoints: Vec<Endpoint>,
     tls: Option<Tls>,
     value_bytes: usize,
+    network: Network,
+    /// Of each server. They outlast a restart: etcd has them in its data.
+    peers: Vec<PeerUrls>,
     /// What stores for it, in other processes.
     store: Option<Tikv>,
     front: Vec<Child>,
@@ -175,7 +197,10 @@ impl Running {
             self.endpoints = vec![Endpoint { address: address.clone(), tls: None }];
             return self.answers().await.map(|()| took);
         }
-        let count = if let System::Tikv(count) = self.system { count } else { 1 };
+        let count = if let System::Tikv(count) | System::Etcd(count) = self.system { count } else { 1 };
+        if self.peers.is_empty() {
+            self.peers = (0..count).map(|_| self.free_peer_urls()).collect::<Result<_, _>>()?;
+        }
         let pd = match self.system {
             System::Tikv(_) => Some(self.tikv_server().await?),
             _ => None,
@@ -186,14 +211,14 @@ impl Running {
             let args = self.arguments(&endpoint, number, pd.as_deref())?;
             let program = match &self.system {
                 System::Floor(_) => std::env::current_exe()?,
-                System::Etcd => self.programs.etcd.clone(),
+                System::Etcd(_) => self.programs.etcd.clone(),
                 System::Kine => self.programs.kine.clone(),
                 _ => self.programs.orlop.clone(),
             };
             self.front.push(Child::start(&program, &args, &self.dir, &format!("front-{number}"))?);
             self.endpoints.push(endpoint);
-            if number == 0 {
-                // Of a fleet, the first one leads.
+            // Of a fleet, the first one leads. A member of etcd does not answer alone.
+            if number == if self.system.is_fleet() { 0 } else { count - 1 } {
                 self.answers().await?;
                 took = SystemClock.now() - began;
             }
@@ -265,7 +290,7 @@ impl Running {
     pub(crate) async fn tikv_server(&mut self) -> Result<String, Error> {
         let store = match self.store.take() {
             Some(store) => store,
-            None => Tikv::start(&self.programs.tikv, &self.dir).await?,
+            None => Tikv::start(&self.programs.tikv, &self.dir, &mut self.network).await?,
         };
         Ok(self.store.insert(store).pd.clone())
     }
@@ -368,7 +393,9 @@ mod tests {
 
     #[test]
     fn every_system_has_the_name_by_which_it_is_found() {
-        for name in ["floor", "floor-one-thread", "orlop", "orlop-100", "etcd", "kine", "tikv-1", "tikv-3"] {
+        for name in
+            ["floor", "floor-one-thread", "orlop", "orlop-100", "etcd", "etcd-3", "kine", "tikv-1", "tikv-3"]
+        {
             assert_eq!(System::parse(name).unwrap().name(), name);
         }
         assert!(System::parse("tikv-0").is_err() && System::parse("consul").is_err());

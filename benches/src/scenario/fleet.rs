@@ -31,7 +31,7 @@ pub(super) fn rows() -> Vec<&'static str> {
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     let endpoints = stage.running.endpoints.clone();
     let Some(other) = endpoints.get(OTHER).filter(|_| stage.running.system.is_fleet()) else {
-        rows().into_iter().for_each(|row| stage.note(row, "it has one server"));
+        rows().into_iter().for_each(|row| stage.note(row, "it is no fleet"));
         return Ok(());
     };
     let objects = Objects::none(PODS, value_bytes);

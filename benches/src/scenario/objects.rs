@@ -110,6 +110,13 @@ impl Objects {
         Ok((number, revision))
     }
 
+    /// Is refused the creation of an object that is there.
+    pub(super) async fn create_again(&self, turn: &Turn, number: u64) -> Result<(), Error> {
+        let request = requests::create(self.key(number), self.value.clone(), 0);
+        let answer: TxnResponse = turn.link.connection(turn.client)?.call(&turn.link.txn, &request).await?;
+        if answer.succeeded { Err("an object was created twice".into()) } else { Ok(()) }
+    }
+
     /// Updates one of the client's objects.
     pub(super) async fn update(&self, turn: &Turn, clients: usize) -> Result<Option<u64>, Error> {
         Ok(self.updated_at(turn, clients).await?.map(|_| 1))

@@ -53,7 +53,7 @@ pub(super) async fn play(
     value_bytes: usize,
 ) -> Result<(), Error> {
     if !stage.running.system.is_fleet() {
-        stage.note(row, "it has one server");
+        stage.note(row, "it is no fleet");
         return Ok(());
     }
     // The next leader has them in memory already: that has to show.

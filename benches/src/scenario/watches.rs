@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::rc::Rc;
 
-use proto::etcdserverpb::{WatchRequest, WatchResponse};
+use proto::etcdserverpb::{RangeResponse, WatchRequest, WatchResponse};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -13,7 +13,7 @@ use super::Stage;
 use super::objects::{Objects, STRIDE, fill, updating};
 use crate::connection::{Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
-use crate::requests::{OTHERS, PODS, watch};
+use crate::requests::{OTHERS, PODS, get, watch};
 
 /// Clients that write what is watched.
 const WRITERS: usize = 8;
@@ -111,6 +111,9 @@ pub(super) async fn watched(
     let mut readers = JoinSet::new();
     let streams = watchers.min(STREAMS_MAX);
     for number in 0..streams {
+        // A member of etcd that is behind would begin with what was written before.
+        let _: RangeResponse =
+            stage.link.connection(number)?.call(&stage.link.range, &get(PODS.key(0))).await?;
         let stream = opened(&stage.link, number, watchers / streams, written).await?;
         let (objects, delivered) = (objects.clone(), delivered.clone());
         readers.spawn_local(async move { read(stream, (&objects, written), &delivered).await });

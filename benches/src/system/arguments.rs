@@ -7,6 +7,12 @@ use super::{Running, System, server_name};
 use crate::connection::{Endpoint, Error};
 use crate::requests;
 
+/// Where a server listens for the others, and where they reach it.
+pub(super) struct PeerUrls {
+    listen: String,
+    advertise: String,
+}
+
 impl Running {
     /// The arguments of the server with this number; `pd` is where TiKV is, if it uses one.
     pub(super) fn arguments(
@@ -16,6 +22,7 @@ impl Running {
         pd: Option<&str>,
     ) -> Result<Vec<String>, Error> {
         let data = self.dir.join(format!("data-{number}"));
+        let peer = self.peers.get(number).ok_or("there is no such server")?;
         let mut args = match &self.system {
             System::Floor(threads) => vec![
                 "floor".into(),
@@ -23,7 +30,7 @@ impl Running {
                 flag("threads", threads),
                 flag("value-bytes", self.value_bytes),
             ],
-            System::Etcd => etcd(endpoint, &data)?,
+            System::Etcd(_) => etcd(endpoint, &data, (number, peer), &self.peers)?,
             System::Kine => kine(endpoint, &data)?,
             _ => vec!["serve".into(), flag("listen-client-urls", endpoint.url()), flag("log-level", "warn")],
         };
@@ -31,7 +38,8 @@ impl Running {
             args.extend([
                 flag("engine", "tikv"),
                 flag("pd-endpoints", pd),
-                flag("listen-peer-urls", self.free_endpoint()?.url()),
+                flag("listen-peer-urls", &peer.listen),
+                flag("advertise-peer-urls", &peer.advertise),
                 flag("name", server_name(number)),
                 flag("initial-partition-splits", splits(self.programs.tikv.partitions)),
             ]);
@@ -53,9 +61,15 @@ impl Running {
                 flag("server-cert-file", files.cert_file.display()),
                 flag("server-key-file", files.key_file.display()),
             ],
-            System::Tikv(_) => of_clients.chain(files.flags("peer-")).collect(),
+            System::Tikv(_) | System::Etcd(_) => of_clients.chain(files.flags("peer-")).collect(),
             _ => of_clients.collect(),
         }
+    }
+
+    pub(super) fn free_peer_urls(&mut self) -> Result<PeerUrls, Error> {
+        let near = self.free_endpoint()?;
+        let far = Endpoint { address: self.network.attach(&near.address)?, ..near.clone() };
+        Ok(PeerUrls { listen: near.url(), advertise: far.url() })
     }
 
     /// One that nobody listens on now.
@@ -64,17 +78,24 @@ impl Running {
     }
 }
 
-fn etcd(endpoint: &Endpoint, data: &Path) -> Result<Vec<String>, Error> {
-    let peer = format!("http://{}", free_address()?);
+fn etcd(
+    endpoint: &Endpoint,
+    data: &Path,
+    (number, peer): (usize, &PeerUrls),
+    peers: &[PeerUrls],
+) -> Result<Vec<String>, Error> {
+    let members =
+        peers.iter().zip(0..).map(|(peer, number)| format!("{}={}", server_name(number), peer.advertise));
     Ok(vec![
+        flag("name", server_name(number)),
         flag("data-dir", data.display()),
         flag("listen-client-urls", endpoint.url()),
         flag("advertise-client-urls", endpoint.url()),
         // Else gRPC over TLS goes through Go's HTTP server, which etcd warns of as slow.
         flag("listen-client-http-urls", format!("http://{}", free_address()?)),
-        flag("listen-peer-urls", &peer),
-        flag("initial-advertise-peer-urls", &peer),
-        flag("initial-cluster", format!("default={peer}")),
+        flag("listen-peer-urls", &peer.listen),
+        flag("initial-advertise-peer-urls", &peer.advertise),
+        flag("initial-cluster", members.collect::<Vec<_>>().join(",")),
         flag("log-level", "error"),
         // As a large cluster sets it; the default refuses writes at 2 GiB.
         flag("quota-backend-bytes", 8_u64 << 30),

@@ -10,6 +10,7 @@ use tikv_client::{TransactionClient, TransactionOptions};
 
 use super::arguments::{flag, free_address};
 use super::child::Child;
+use super::network::{Network, RELAY_HOST};
 use super::{START_POLL, START_TIME_MAX};
 use crate::connection::Error;
 use crate::requests::PODS;
@@ -48,7 +49,7 @@ pub(crate) struct TikvOptions {
 
 impl TikvOptions {
     /// What of this belongs into the description of a run.
-    pub(crate) fn unusual(&self) -> String {
+    pub(super) fn unusual(&self) -> String {
         let real = self.real_tikv.is_some().then(|| ", on the real TiKV".to_owned());
         let regions = (self.regions > 1).then(|| format!(", {} regions", self.regions));
         let partitions = (self.partitions != PARTITIONS).then(|| format!(", {} partitions", self.partitions));
@@ -65,28 +66,48 @@ pub(super) struct Tikv {
 
 impl Tikv {
     /// Starts an empty one in `dir`.
-    pub(super) async fn start(options: &TikvOptions, dir: &Path) -> Result<Tikv, Error> {
+    pub(super) async fn start(
+        options: &TikvOptions,
+        dir: &Path,
+        network: &mut Network,
+    ) -> Result<Tikv, Error> {
         let Some((pd, tikv)) = options.real_pd.as_ref().zip(options.real_tikv.as_ref()) else {
-            return Tikv::for_tests(options, flag("data", dir.join("tikv").display()), dir).await;
+            return Tikv::for_tests(options, flag("data", dir.join("tikv").display()), dir, network).await;
         };
         let real = Tikv::real(pd, tikv, dir).await?;
         if options.regions > 1 {
             // It has the regions split when it starts, and is needed for nothing else.
-            drop(Tikv::for_tests(options, flag("in-front-of", &real.pd), dir).await?);
+            drop(Tikv::for_tests(options, flag("in-front-of", &real.pd), dir, network).await?);
         }
         Ok(real)
     }
 
     /// `backend` is the flag that says where it stores.
-    async fn for_tests(options: &TikvOptions, backend: String, dir: &Path) -> Result<Tikv, Error> {
-        let args = ["--tied".to_owned(), backend, flag("split", borders(options.regions).join(","))];
-        let says_where = async |processes: &[Child]| {
+    async fn for_tests(
+        options: &TikvOptions,
+        backend: String,
+        dir: &Path,
+        network: &mut Network,
+    ) -> Result<Tikv, Error> {
+        let mut args = vec!["--tied".to_owned(), backend, flag("split", borders(options.regions).join(","))];
+        if let millis @ 1.. = network.round_trip.as_millis() {
+            args.extend([
+                flag("advertise-host", RELAY_HOST),
+                flag("replication-time", format!("{millis}ms")),
+            ]);
+        }
+        let said = |processes: &[Child], what: &str| {
             let said: serde_json::Value =
                 serde_json::from_str(processes.first()?.output().lines().next()?).ok()?;
-            Some(said.get("pd")?.as_str()?.to_owned())
+            Some(said.get(what)?.as_str()?.to_owned())
         };
-        Tikv::once_it_serves(vec![Child::start(&options.tikv_server, &args, dir, "for-tests")?], says_where)
-            .await
+        let started = vec![Child::start(&options.tikv_server, &args, dir, "for-tests")?];
+        let Tikv { pd, processes } =
+            Tikv::once_it_serves(started, async |processes| said(processes, "pd")).await?;
+        for store in said(&processes, "stores").ok_or("the TiKV server names no stores")?.split(',') {
+            network.attach(store)?;
+        }
+        Ok(Tikv { pd: network.attach(&pd)?, processes })
     }
 
     async fn real(pd_program: &Path, tikv_program: &Path, dir: &Path) -> Result<Tikv, Error> {

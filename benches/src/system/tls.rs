@@ -53,7 +53,8 @@ impl Tls {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
 
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()])?;
+        let mut params =
+            CertificateParams::new(vec!["127.0.0.1".to_owned(), super::network::RELAY_HOST.to_string()])?;
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate()?;

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -24,12 +25,12 @@ type entrance struct {
 }
 
 type listening struct {
-	address string
+	address, advertised string
 	// stop ends the listener and its connections for good.
 	stop func()
 }
 
-func (s *Server) serveEntrance(pdAddress string) (*entrance, error) {
+func (s *Server) serveEntrance(pdAddress, advertiseHost string) (*entrance, error) {
 	e := &entrance{faults: &s.faults, stores: map[uint64]listening{}}
 	for id, store := range s.backend.storeServers() {
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -38,7 +39,7 @@ func (s *Server) serveEntrance(pdAddress string) (*entrance, error) {
 		}
 		g := s.newGRPC()
 		tikvpb.RegisterTikvServer(g, store)
-		e.stores[id] = listening{address: listener.Addr().String(), stop: g.Stop}
+		e.stores[id] = listening{address: listener.Addr().String(), advertised: advertised(listener, advertiseHost), stop: g.Stop}
 		s.run(func() error { return g.Serve(listener) })
 	}
 	listener, err := net.Listen("tcp", pdAddress)
@@ -46,7 +47,7 @@ func (s *Server) serveEntrance(pdAddress string) (*entrance, error) {
 		return nil, fmt.Errorf("PD: %w", err)
 	}
 	e.pd = listener.Addr().String()
-	e.url = s.scheme() + e.pd
+	e.url = s.scheme() + advertised(listener, advertiseHost)
 	g := s.newGRPC()
 	pdpb.RegisterPDServer(g, s.backend.pdServer(e))
 	keyspacepb.RegisterKeyspaceServer(g, &keyspacepb.UnimplementedKeyspaceServer{})
@@ -54,10 +55,16 @@ func (s *Server) serveEntrance(pdAddress string) (*entrance, error) {
 	return e, nil
 }
 
+// advertised is the listener's address, on another host if one is named.
+func advertised(listener net.Listener, host string) string {
+	own, port, _ := net.SplitHostPort(listener.Addr().String())
+	return net.JoinHostPort(cmp.Or(host, own), port)
+}
+
 // described is the store as those are told of it who come in here.
 func (e *entrance) described(store *metapb.Store) *metapb.Store {
 	told := *store
-	told.Address = e.stores[store.Id].address
+	told.Address = e.stores[store.Id].advertised
 	return &told
 }
 

@@ -79,6 +79,8 @@ type faults struct {
 	removed sync.Map
 	// async has the keys whose locks are listed as those of async commits, which no test can make.
 	async sync.Map
+	// replicationTime is that of [Options].
+	replicationTime time.Duration
 }
 
 func (f *faults) add(rule fault) error {
@@ -152,6 +154,9 @@ func (f *faults) intercept(
 		return nil, err
 	}
 	method := path.Base(info.FullMethod)
+	if method == "KvPrewrite" || method == "KvCommit" {
+		time.Sleep(f.replicationTime)
+	}
 	rule, met := f.meet(method, request)
 	if !met {
 		response, err = handle(ctx, request)

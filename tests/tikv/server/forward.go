@@ -90,7 +90,7 @@ func (s *frontPD) forward(ctx context.Context, fullMethod string, request any) (
 			return refusal, nil
 		}
 		if r.Store != nil {
-			r.Store.Id, r.Store.Address = asked, s.entrance.stores[standIn].address
+			r.Store.Id, r.Store.Address = asked, s.entrance.stores[standIn].advertised
 		}
 	case *pdpb.GetRegionResponse:
 		r.Leader = s.front.disguised(r.Region.GetId(), r.Leader)

@@ -44,6 +44,10 @@ type Options struct {
 	InFrontOf string
 	// RealPD and RealTikv are the paths of the real programs. Calls are passed on to a new cluster of them, with its files in Data.
 	RealPD, RealTikv string
+	// AdvertiseHost is what PD names instead of the host that it and the stores listen on; the ports stay.
+	AdvertiseHost string
+	// ReplicationTime is how long each prewrite and commit waits before it is carried out, as for a quorum of replicas.
+	ReplicationTime time.Duration
 }
 
 // backend carries out the calls that no fault has stopped: a [cluster], a [front] or a [private] one.
@@ -85,6 +89,8 @@ type Server struct {
 	PDAddr string
 	// AdminAddr is where the side door is.
 	AdminAddr string
+	// StoreAddrs are where the stores listen.
+	StoreAddrs []string
 
 	backend backend
 	faults  faults
@@ -103,7 +109,7 @@ func Start(options Options) (*Server, error) {
 	if options.Stores < 1 {
 		return nil, errors.New("a cluster needs at least one store")
 	}
-	s := &Server{faults: faults{counts: map[string]int64{}}, failed: make(chan error, 1)}
+	s := &Server{faults: faults{counts: map[string]int64{}, replicationTime: options.ReplicationTime}, failed: make(chan error, 1)}
 	var err error
 	if options.TLS != "" {
 		if s.tls, err = makeTLS(options.TLS); err != nil {
@@ -141,13 +147,16 @@ func (s *Server) listen(options Options) (err error) {
 			return err
 		}
 	}
-	if s.second, err = s.serveEntrance("127.0.0.1:0"); err != nil {
+	if s.second, err = s.serveEntrance("127.0.0.1:0", ""); err != nil {
 		return err
 	}
-	if s.first, err = s.serveEntrance(options.PDAddr); err != nil {
+	if s.first, err = s.serveEntrance(options.PDAddr, options.AdvertiseHost); err != nil {
 		return err
 	}
 	s.PDAddr = s.first.pd
+	for _, store := range s.first.stores {
+		s.StoreAddrs = append(s.StoreAddrs, store.address)
+	}
 	return s.serveAdmin(options.AdminAddr)
 }
 

@@ -30,6 +30,8 @@ func main() {
 	flag.StringVar(&options.InFrontOf, "in-front-of", "", "the PD of a real cluster that gets all calls, as host:port")
 	flag.StringVar(&options.RealPD, "real-pd", "", "the real pd-server: with --real-tikv and --data, a new cluster gets all calls")
 	flag.StringVar(&options.RealTikv, "real-tikv", "", "the real tikv-server")
+	flag.StringVar(&options.AdvertiseHost, "advertise-host", "", "the host that PD names for itself and the stores, with their ports: that of relays")
+	flag.DurationVar(&options.ReplicationTime, "replication-time", 0, "how long each prewrite and commit waits, as for replicas")
 	split := flag.String("split", "", "keys that regions begin at, separated by commas")
 	tied := flag.Bool("tied", false, "end when standard input closes")
 	help := flag.Bool("explain", false, "print the side door's requests")
@@ -58,7 +60,7 @@ func run(options server.Options, tied bool) error {
 		return err
 	}
 	defer running.Close()
-	addresses := map[string]string{"pd": running.PDAddr, "admin": running.AdminAddr}
+	addresses := map[string]string{"pd": running.PDAddr, "admin": running.AdminAddr, "stores": strings.Join(running.StoreAddrs, ",")}
 	if err := json.NewEncoder(os.Stdout).Encode(addresses); err != nil {
 		return err
 	}
