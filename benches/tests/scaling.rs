@@ -212,7 +212,7 @@ and leases alone; reads that are answered by owners instead of the leader.
 
 `each_server_carries_out_its_share_with_one_commit_for_a_batch` runs three servers with two partitions each: all clients are at
 one of them, each server carries out a third of the writes, and commits no more often than it writes. The leader is asked once
-for each batch of another owner, and a partition has one batch on its way. However many partitions a server has, their questions
+for each batch of another owner (twice if it turns out to change nothing), and a partition has one batch on its way. However many partitions a server has, their questions
 go to the leader at most twice in a millisecond (`a_thousand_partitions_ask_twice_in_a_millisecond_and_none_waits_longer`;
 `orlop_owner_revision_asks_total` counts them). Questions for the revision of reads are not paced: a server has two under way
 at most, each for all reads that were waiting.

@@ -72,6 +72,14 @@ const RANGES: [(&str, &str); 4] = [
     ("range/all", "all in one answer"),
     ("range/all-4c", "for four clients at once"),
 ];
+const LATENCIES: [(&str, &str); 6] = [
+    ("quiet/create", "a create by itself"),
+    ("quiet/conflict", "one that is refused"),
+    ("quiet/get", "a get"),
+    ("busy/create", "one of 1,000 creates a second"),
+    ("busy/event", "until a watcher at each server has it"),
+    ("busy/get", "a get beside them"),
+];
 const PAIR: [&str; 3] = ["", "Orlop", "etcd 3.7.3"];
 
 type Number = fn(&Measurement) -> Option<f64>;
@@ -277,6 +285,21 @@ fn on_real_tikv() -> String {
     markdown(&head.map(String::from), SINGLE[..5].iter().map(line))
 }
 
+/// Latencies of a fleet and of as many members of etcd, by the round trip between them.
+fn over_a_network() -> String {
+    let runs = [kept("2ms"), kept("20ms")];
+    let line = |(row, name): (&str, &str)| {
+        let cell = |run: &Results, system| {
+            let millis = |number: Number| grouped(run.spread(row, system, number).unwrap().median / 1000.0);
+            format!("{}, {}", millis(|it| Some(it.p50_us as f64)), millis(|it| Some(it.p99_us as f64)))
+        };
+        let cells = runs.iter().flat_map(|run| [cell(run, "tikv-3"), cell(run, "etcd-3")]);
+        std::iter::once(name.to_owned()).chain(cells).collect()
+    };
+    let head = ["", "round trips of 2 ms: Orlop", "etcd", "of 20 ms: Orlop", "etcd"];
+    markdown(&head.map(String::from), LATENCIES.into_iter().map(line))
+}
+
 #[test]
 fn the_tables_of_the_documents_are_those_of_the_run() {
     let run = kept("default");
@@ -300,7 +323,10 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
     have([
         ("README.md", with_tables("README.md", &[("speed", run.for_readme())])),
         ("docs/why.md", with_tables("docs/why.md", &[("speed", run.for_why())])),
-        ("docs/tikv.md", with_tables("docs/tikv.md", &[("real", on_real_tikv())])),
+        (
+            "docs/tikv.md",
+            with_tables("docs/tikv.md", &[("real", on_real_tikv()), ("network", over_a_network())]),
+        ),
         ("docs/performance.md", with_tables("docs/performance.md", &tables)),
         ("docs/bench-rows.md", format!("{all}{}", table(&run).replace("\n### ", "\n## "))),
     ]);

@@ -305,8 +305,7 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
         let expected = [("KvPrewrite", 1), ("KvCommit", 1), ("BatchCommands", 2)];
         assert_eq!(least, expected.map(|(call, count)| (call.to_owned(), count)).into(), "{key}");
     }
-    timestamps.sort_unstable();
-    assert_eq!(timestamps, [2, 2, 3, 3, 3, 3], "for another owner the leader looks at its lease");
+    assert_eq!(timestamps, [2; 6], "to begin and to commit: the leader asks for none to give revisions out");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,9 @@
 //! One batch as one transaction, tried until its outcome is certain or the time is up.
 
-use base::{PlantedBug, is_planted};
+use base::{PlantedBug, begin_ahead, is_planted};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Write};
+use futures_util::future::OptionFuture;
 use tikv_client::{Error, TimestampExt};
 use tracing::{debug, warn};
 
@@ -78,11 +79,27 @@ impl Shared {
         }
     }
 
+    /// Asks PD for the timestamp of the next transaction with this primary key.
+    pub(crate) fn prepare(&self, primary: Bytes) {
+        let client = self.client.now();
+        let asking = begin_ahead(async move { client.current_timestamp().await.ok() });
+        self.prepared.put(primary, self.config.clock.now(), Box::pin(async { asking.await.ok()? }));
+    }
+
+    /// A transaction at the timestamp that was prepared for it, or else at the present. No store is asked yet.
+    pub(crate) async fn begin(&self, mutations: Mutations, primary: &Bytes) -> Result<Transaction, Error> {
+        let (client, prepared) = (self.client.now(), self.prepared.take(primary, self.config.clock.now()));
+        let start = match OptionFuture::from(prepared).await.flatten() {
+            Some(start) => start,
+            None => client.current_timestamp().await?,
+        };
+        Ok(self.transactions.at(client, start, mutations, primary))
+    }
+
     async fn commit_once(&self, batch: &Batch, mutations: Mutations, tries: &mut Tries<'_>) -> Outcome {
         let Some(primary) = primary(batch) else { return Outcome::Committed };
         let begun = self.config.clock.now();
-        let beginning = self.transactions.begin(self.client.now(), mutations, primary.key());
-        let mut txn = match tries.run_once(beginning).await {
+        let mut txn = match tries.run_once(self.begin(mutations, primary.key())).await {
             Ok(Ok(txn)) => txn,
             Ok(Err(error)) => return Outcome::NotApplied(Cause::Other(text(&error))),
             Err(_) => {

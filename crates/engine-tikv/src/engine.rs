@@ -146,6 +146,10 @@ impl Engine for TikvEngine {
         Ok(())
     }
 
+    fn prepare(&self, first_insert: Bytes) {
+        self.shared.prepare(first_insert);
+    }
+
     async fn split_points(&self, range: KeySpan, pieces: usize) -> Result<Vec<Bytes>, ReadError> {
         self.check_open()?;
         if pieces <= 1 || crate::cursor::is_empty(&range) {

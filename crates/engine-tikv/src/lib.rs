@@ -28,6 +28,7 @@ mod limits;
 mod locks;
 mod pd;
 mod portion;
+mod prepared;
 mod read;
 mod readers;
 mod region_map;

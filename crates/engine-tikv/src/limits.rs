@@ -69,6 +69,10 @@ pub(crate) const WAKINGS_MAX: usize = 16;
 pub(crate) const WAKE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Until then a lock is left to its owner: far longer than a commit takes, and shorter than a dead owner's lease.
 pub(crate) const YOUNG_LOCK_AGE_MAX: Duration = Duration::from_millis(500);
+/// A timestamp that was asked for ahead of its batch is used for so long: locks age from it.
+pub(crate) const PREPARED_AGE_MAX: Duration = Duration::from_millis(100);
+/// So many of these are kept. Those whose batches never come stay until then.
+pub(crate) const PREPARED_MAX: usize = 4096;
 /// For how long the locks of a small transaction live: `defaultLockTTL` of client-go.
 pub(crate) const LOCK_TIME_MIN: Duration = Duration::from_secs(3);
 /// And those of the largest: its `ManagedLockTTL`.

@@ -3,7 +3,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use engine::ReadError;
-use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, FutureExt};
 use tikv_client::{Error, Timestamp, TimestampExt};
 use tokio::sync::Semaphore;
 
@@ -13,6 +13,7 @@ use crate::error::{busy, is_not_connected, text};
 use crate::limits::{READ_TIME_MAX, RENEW_AGAIN_AFTER, SLOW_SCANS_MAX};
 use crate::pd::Pd;
 use crate::portion::Portion;
+use crate::prepared::Prepared;
 use crate::readers::Readers;
 use crate::regions::Regions;
 use crate::retry::Tries;
@@ -26,6 +27,7 @@ pub(crate) struct Shared {
     pub(crate) client: Client,
     pub(crate) pd: Arc<Pd>,
     pub(crate) transactions: Transactions,
+    pub(crate) prepared: Prepared<BoxFuture<'static, Option<Timestamp>>>,
     pub(crate) readers: Readers,
     /// Those that ask PD for the time.
     time: Together<Timestamp>,
@@ -50,6 +52,7 @@ impl Shared {
             config,
             client,
             pd,
+            prepared: Prepared::new(),
             readers: Readers::new(),
             time: Together::default(),
             regions: Regions::default(),

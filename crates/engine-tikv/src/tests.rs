@@ -15,6 +15,7 @@ mod conformance;
 mod gc;
 mod left_locks;
 mod prefixed;
+mod prepared;
 mod pressure;
 mod reads;
 mod standstill;

@@ -117,21 +117,21 @@ impl Transactions {
         sender.carry_out(&read, &Vec::from_iter(keys.iter().map(Mutation::of_key)), Exempt::default()).await
     }
 
-    /// One at the present with these writes, of whose keys `primary` is one. No store is asked yet.
-    pub(crate) async fn begin(
+    /// One with these writes, of whose keys `primary` is one. No other one may have this `start`.
+    pub(crate) fn at(
         &self,
         client: TransactionClient,
+        start: Timestamp,
         mutations: Mutations,
         primary: &Bytes,
-    ) -> Result<Transaction, Error> {
-        let start = client.current_timestamp().await?;
-        Ok(Transaction {
+    ) -> Transaction {
+        Transaction {
             sender: Sender { routes: self.routes.clone(), client, start },
             behind: self.behind.clone(),
             primary: primary.clone(),
             mutations,
             is_commit_sent: false,
-        })
+        }
     }
 }
 

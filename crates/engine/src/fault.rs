@@ -50,6 +50,7 @@ struct Shared {
     late: Mutex<VecDeque<Late>>,
     delay: Option<Delay>,
     is_clock_silent: AtomicBool,
+    prepared: Mutex<Option<Bytes>>,
 }
 
 /// A batch whose outcome was reported as unknown and that is yet to be applied.
@@ -77,6 +78,7 @@ impl FaultEngine {
             late: Mutex::new(VecDeque::new()),
             delay,
             is_clock_silent: AtomicBool::new(false),
+            prepared: Mutex::default(),
         };
         FaultEngine { inner, shared: Arc::new(shared) }
     }
@@ -111,6 +113,11 @@ impl FaultEngine {
     /// How many faults of each kind calls have met so far.
     pub fn counts(&self) -> FaultCounts {
         self.shared.plan.lock().counts()
+    }
+
+    /// The key of the last [`Engine::prepare`].
+    pub fn prepared(&self) -> Option<Bytes> {
+        self.shared.prepared.lock().clone()
     }
 
     /// Holds the next commit that no other hold waits for, before it does anything, until it is released.
@@ -238,6 +245,11 @@ impl Engine for FaultEngine {
             gate.pass(HoldPoint::BeforeAnswer).await;
         }
         answer
+    }
+
+    fn prepare(&self, first_insert: Bytes) {
+        *self.shared.prepared.lock() = Some(first_insert.clone());
+        self.inner.prepare(first_insert);
     }
 
     async fn split_points(&self, range: KeySpan, pieces: usize) -> Result<Vec<Bytes>, ReadError> {

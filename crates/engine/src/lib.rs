@@ -53,6 +53,12 @@ pub trait Engine: Send + Sync + 'static {
     /// [`CommitError::Undetermined`].
     async fn commit(&self, batch: Batch) -> Result<(), CommitError>;
 
+    /// Says that a batch is about to come whose first insert has this key, so that the engine can begin with what does not depend on
+    /// its records. For who waits for something else meanwhile. It changes no outcome, and the batch need not come. Never waits.
+    fn prepare(&self, first_insert: Bytes) {
+        let _ = first_insert;
+    }
+
     /// At most `pieces - 1` keys that cut the range into parts of about equal size: hints for parallel scans.
     async fn split_points(&self, range: KeySpan, pieces: usize) -> Result<Vec<Bytes>, ReadError>;
 

@@ -10,7 +10,7 @@ use model::{Event, KeyRange, LeaseId, Revision};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::assignment::{FromOwner, Grant, Settled, Tenure};
+use crate::assignment::{FromOwner, Grant, Proof, Settled, Tenure};
 use crate::error::TxnFailure;
 use crate::numbering::Numbers;
 use crate::sequencer::Done;
@@ -95,11 +95,16 @@ pub(crate) struct Asking {
 }
 
 impl Asking {
-    /// Revisions for a batch, all above what anybody was told; the error says why there are none.
-    pub(crate) async fn take(&self, count: usize, leases: Vec<LeaseId>) -> Result<Grant, String> {
+    /// Revisions for a batch, above all that this leader knows to be told; the error says why there are none.
+    pub(crate) async fn take(
+        &self,
+        count: usize,
+        leases: Vec<LeaseId>,
+        proof: Proof,
+    ) -> Result<Grant, String> {
         let lost = || "this server has lost the leader, which gives out the revisions".to_owned();
         let (request, granted) = self.line.ask(|waiting| &mut waiting.grants).ok_or_else(lost)?;
-        self.line.say(FromOwner::Take(self.tenure, request, count, leases));
+        self.line.say(FromOwner::Take(self.tenure, request, count, leases, proof));
         granted.await.map_err(|_| lost())?
     }
 

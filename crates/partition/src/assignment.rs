@@ -54,13 +54,21 @@ pub enum FromOwner {
     Owns(Tenure),
     /// The partition is owned no more, or was not taken. Nothing of it is on its way from there.
     Released(Tenure),
-    /// Asks for so many revisions, which may be none, and which of these leases keys may be put on. An answer proves that,
-    /// after the question was sent, nobody else owned the partition.
-    Take(Tenure, u64, usize, Vec<LeaseId>),
+    /// Asks for so many revisions, which may be none, and which of these leases keys may be put on.
+    Take(Tenure, u64, usize, Vec<LeaseId>, Proof),
     /// What became of revisions.
     Settle(Tenure, u64, Settled),
     /// The answer to a [`ToOwner::DeleteAttached`].
     Detached(Tenure, u64, Result<Detached, String>),
+}
+
+/// What is to show that nobody else owned the partition after a [`FromOwner::Take`] was sent (ADR 0044).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The answer: the leader makes sure of its lease by the engine's clock.
+    Grant,
+    /// The slot of the batch. Where that turns out to change nothing, the owner asks again before it answers.
+    Slot,
 }
 
 /// Revisions that an owner has, and what it has to know to use them.

@@ -76,6 +76,8 @@ struct Leased {
     lease: LeaderLease,
     /// Until when nobody else can have taken over.
     until: Mutex<Option<Duration>>,
+    /// The same by the machine's clock; zero until the first record behind the takeover's own.
+    seems_until: Mutex<Duration>,
     /// This process's last slot of the system partition, while the engine has no space for the next one.
     full_after: Mutex<Option<Slot>>,
     /// How long the last record of the system partition took.
@@ -106,6 +108,7 @@ impl Leadership {
                 space,
                 lease,
                 until: Mutex::new(None),
+                seems_until: Mutex::default(),
                 full_after: Mutex::new(None),
                 record_took: Mutex::default(),
                 outages: Outages::default(),
@@ -129,6 +132,18 @@ impl Leadership {
             Ok(())
         } else {
             Err(NotConfirmed::Lapsed)
+        }
+    }
+
+    /// Whether the lease lasts by the machine's clock. That may have stood still: it proves nothing.
+    pub(crate) fn seems_to_last(&self, now: Duration) -> bool {
+        self.leased.as_ref().is_none_or(|leased| now < *leased.seems_until.lock())
+    }
+
+    /// [`Leadership::extend`] by the machine's clock, for [`Leadership::seems_to_last`].
+    pub(crate) fn seem_to_extend(&self, begun: Duration) {
+        if let Some(leased) = &self.leased {
+            *leased.seems_until.lock() = begun + leased.lease.length;
         }
     }
 
@@ -215,6 +230,7 @@ impl Leadership {
         match &self.leased {
             Some(leased) => {
                 *leased.until.lock() = None;
+                *leased.seems_until.lock() = Duration::ZERO;
                 *leased.full_after.lock() = None;
                 true
             }

@@ -66,7 +66,7 @@ mod traced;
 mod user_keys;
 mod values;
 
-pub use assignment::{Before, FromOwner, Grant, Settled, Tenure, ToOwner};
+pub use assignment::{Before, FromOwner, Grant, Proof, Settled, Tenure, ToOwner};
 pub use assignments::{Assignments, Owners};
 pub use complaints::Complaints;
 pub use error::{ReadFailure, SystemFailure, TxnFailure};

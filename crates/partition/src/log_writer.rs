@@ -95,6 +95,11 @@ impl LogWriter {
         self.unknown.clone().map_or(Ok(()), Err)
     }
 
+    /// See [`Engine::prepare`]. Not while a record is on its way, as that borrows the pen (R15).
+    pub(crate) fn prepare(&self) {
+        self.engine.prepare(self.space.log_key(self.partition, self.next));
+    }
+
     /// Writes the next slot together with what `writes` makes (the same each time), atomically and durably;
     /// `revision` is the partition's with it.
     ///

@@ -26,6 +26,7 @@ use crate::error::{ReadFailure, TxnFailure};
 use crate::evaluate::{Leases, Pending};
 use crate::log_writer::AppendError;
 use crate::numbering::Numbers;
+use crate::shared_log::HeldLog;
 use crate::source::{Basis, Source};
 use crate::state::{AtHand, Shared};
 use crate::traced::{Step, Traced};
@@ -48,6 +49,8 @@ struct Round {
     numbers: Option<Numbers>,
     /// Of an owner that does not lead, until the fate of the numbers is known.
     begun: Option<BegunBatch>,
+    /// See [`Basis`].
+    is_confirmed: bool,
     /// What who only looks may be told.
     told: Revision,
     leases: Arc<dyn Leases>,
@@ -178,7 +181,7 @@ impl Sequencer {
             return Ok(());
         }
         loop {
-            let mut round = match self.begin(&commands).await {
+            let mut round = match self.begin(&commands, &held).await {
                 Ok(round) => round,
                 Err(reason) => {
                     // Whoever owns the partition next carries them out.
@@ -202,10 +205,14 @@ impl Sequencer {
 
     /// Numbers are taken for all that may need one, and only while the logs are held: whatever was acknowledged before a
     /// command came has a lower one.
-    async fn begin(&mut self, commands: &[Command]) -> Result<Round, String> {
+    async fn begin(&mut self, commands: &[Command], held: &[HeldLog]) -> Result<Round, String> {
         let count = commands.iter().filter(|command| self.may_change(command)).count();
         let leases = || commands.iter().flat_map(Command::leases).collect();
-        let Basis { numbers, newest, leases, alarms } = self.source.take(count, leases, &self.shared).await?;
+        if let (Source::Leader(_), Some(log), 1..) = (&self.source, held.first(), count) {
+            log.prepare();
+        }
+        let Basis { numbers, is_confirmed, newest, leases, alarms } =
+            self.source.take(count, leases, &self.shared).await?;
         self.newest = numbers.as_ref().map_or(newest, |numbers| numbers.first.previous());
         let begun = match (&self.source, &numbers) {
             (Source::Leader(_), Some(numbers)) => {
@@ -218,6 +225,7 @@ impl Sequencer {
         Ok(Round {
             numbers,
             begun,
+            is_confirmed,
             told: newest,
             leases,
             alarms,

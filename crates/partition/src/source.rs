@@ -9,9 +9,10 @@ use layout::system::Alarm;
 use model::{Event, LeaseId, Revision};
 
 use crate::asking::Asking;
-use crate::assignment::Grant;
+use crate::assignment::{Grant, Proof};
 use crate::evaluate::Leases;
 use crate::leadership::Leadership;
+use crate::log_writer::AppendError;
 use crate::numbering::{Numbering, Numbers};
 use crate::sequencer::{Done, SendAgain};
 use crate::state::Shared;
@@ -34,6 +35,8 @@ pub(crate) enum Source {
 pub(crate) struct Basis {
     /// None while nobody in the batch may change anything.
     pub(crate) numbers: Option<Numbers>,
+    /// Whether [`Source::confirm`] would say nothing new.
+    pub(crate) is_confirmed: bool,
     /// What who only looks may be told.
     pub(crate) newest: Revision,
     pub(crate) leases: Arc<dyn Leases>,
@@ -64,20 +67,22 @@ impl Source {
                 let numbers = if count > 0 { Some(numbering.take(count).await) } else { None };
                 Ok(Basis {
                     numbers,
+                    is_confirmed: false,
                     newest: shared.newest(),
                     leases: leases.clone(),
                     alarms: leases.alarms(),
                 })
             }
             Source::Leader(asking) => {
-                let grant = asking.take(count, leases()).await?;
+                let proof = if count > 0 { Proof::Slot } else { Proof::Grant };
+                let grant = asking.take(count, leases(), proof).await?;
                 let Grant { taker, first, newest, compacted, attachable, alarms } = grant;
                 if let Some(compacted) = compacted {
                     shared.raise_compacted(compacted);
                 }
                 let numbers = (count > 0).then(|| Numbers::granted(taker, first, count));
                 let leases = Arc::new(Attachable(attachable.into_iter().collect()));
-                Ok(Basis { numbers, newest, leases, alarms })
+                Ok(Basis { numbers, is_confirmed: proof == Proof::Grant, newest, leases, alarms })
             }
         }
     }
@@ -91,11 +96,14 @@ impl Source {
     }
 
     /// Completes when it is certain that nobody else owned the partition after the batch was put together.
-    pub(crate) async fn confirm(&self) -> Result<(), String> {
+    pub(crate) async fn confirm(&self) -> Result<(), AppendError> {
         match self {
-            Source::Here { leadership, .. } => leadership.confirm().await.map_err(|error| error.to_string()),
-            // The grant was the leader's word for that.
-            Source::Leader(_) => Ok(()),
+            Source::Here { leadership, .. } => {
+                leadership.confirm().await.map_err(|error| AppendError::Refused(error.to_string()))
+            }
+            Source::Leader(asking) => {
+                asking.take(0, Vec::new(), Proof::Grant).await.map(drop).map_err(AppendError::Deposed)
+            }
         }
     }
 

@@ -242,6 +242,9 @@ impl UserKeys {
     /// A view of the state that this process knows: exact, but another process may have gone on. Only what is not known
     /// here yet is asked of the leader.
     pub async fn serializable_view(&self, at: ReadRevision) -> Result<View, ReadFailure> {
+        if at == ReadRevision::Latest {
+            self.reached(Revision::MAX).await?;
+        }
         match self.open(at).await {
             Err(ReadFailure::FutureRevision)
                 if !self.role.leads() && !is_planted(PlantedBug::FutureUnasked) =>
@@ -256,9 +259,8 @@ impl UserKeys {
     /// of a compaction before it hears of everything below.
     async fn open(&self, at: ReadRevision) -> Result<View, ReadFailure> {
         // What happened in one partition may be known before what came before it in another.
-        match at {
-            ReadRevision::Latest => self.reached(Revision::MAX).await?,
-            ReadRevision::At(revision) => self.reached(revision).await?,
+        if let ReadRevision::At(revision) = at {
+            self.reached(revision).await?;
         }
         loop {
             match View::open(self.shared.clone(), at) {
@@ -274,8 +276,10 @@ impl UserKeys {
     /// acknowledged before the call, also by another process that may have taken over; and that every follower has been told.
     pub async fn confirm(&self) -> Result<(), NotConfirmed> {
         if self.role.leads() {
+            // First: what is acknowledged while the engine is asked need not be waited for.
+            let newest = self.shared.newest();
             self.leadership.confirm().await?;
-            return self.arrived(self.shared.newest()).await;
+            return self.arrived(newest).await;
         }
         let Confirmed { revision, compacted } = self.role.ask().await?;
         // Whoever was told of a compaction must find it here too.

@@ -129,7 +129,7 @@ async fn a_region_that_is_nowhere_to_be_found_keeps_no_other_one_from_being_unlo
     two.cluster.inject("KvPrewrite", "notleader", &two.slot, 1).await;
     two.cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
     let (shared, mutations) = (engine.shared(), Mutations::of(&two.batch()).unwrap());
-    let mut txn = shared.transactions.begin(shared.client.now(), mutations, &two.slot).await.unwrap();
+    let mut txn = shared.begin(mutations, &two.slot).await.unwrap();
     txn.commit().await.unwrap_err();
     txn.roll_back().await.unwrap_err();
     assert_eq!(two.cluster.calls("KvBatchRollback").await, 1);
@@ -137,7 +137,7 @@ async fn a_region_that_is_nowhere_to_be_found_keeps_no_other_one_from_being_unlo
     // The next one locks nothing that it could only hold up others with.
     let prewrites = two.cluster.calls("KvPrewrite").await;
     let mutations = Mutations::of(&two.batch()).unwrap();
-    let mut next = shared.transactions.begin(shared.client.now(), mutations, &two.slot).await.unwrap();
+    let mut next = shared.begin(mutations, &two.slot).await.unwrap();
     next.commit().await.unwrap_err();
     assert_eq!(two.cluster.calls("KvPrewrite").await, prewrites);
 }

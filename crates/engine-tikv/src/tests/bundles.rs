@@ -39,7 +39,7 @@ async fn a_step_is_one_message_to_each_store_on_a_stream_that_stays() {
     let (cluster, keys) = split().await;
     let engine = cluster.connect().await;
     let (shared, mutations) = (engine.shared(), Mutations::of(&to_each(&keys)).unwrap());
-    let txn = shared.transactions.begin(shared.client.now(), mutations, &keys[0]).await.unwrap();
+    let txn = shared.begin(mutations, &keys[0]).await.unwrap();
     for steps in 1..=2 {
         txn.roll_back().await.unwrap();
         assert_eq!(cluster.calls("KvBatchRollback").await, steps * REGIONS as u64);

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use super::{Assignments, Member, answer_too_late};
-use crate::assignment::{Before, FromOwner, Grant, Settled, Tenure, ToOwner};
+use crate::assignment::{Before, FromOwner, Grant, Proof, Settled, Tenure, ToOwner};
 use crate::numbering::Numbers;
 use crate::office::Office;
 use crate::shared_log::{WantedFor, Whereabouts};
@@ -211,8 +211,8 @@ impl Assigned {
 
     async fn serve(&self, office: &Office, open: &mut Open, message: FromOwner) {
         match message {
-            FromOwner::Take(_, request, count, leases) => {
-                let granted = self.grant(office, open, count, leases).await;
+            FromOwner::Take(_, request, count, leases, proof) => {
+                let granted = self.grant(office, open, count, leases, proof).await;
                 if granted.is_err() && !self.heard.is_closed() {
                     // The owner gives the partition up. While the lease has lapsed the next one would do so as well.
                     self.note_fetched();
@@ -250,15 +250,19 @@ impl Assigned {
         }
     }
 
-    /// Revisions for the owner's next batch, if this process still leads: asked after the question has come.
+    /// Revisions for the owner's next batch, if this process still leads; or seems to, where a slot is going to show that.
     async fn grant(
         &self,
         office: &Office,
         open: &mut Open,
         count: usize,
         leases: Vec<LeaseId>,
+        proof: Proof,
     ) -> Result<Grant, String> {
-        office.leadership.confirm().await.map_err(|error| error.to_string())?;
+        // Owners that went on without a lease would do no wrong, but take the slots that the next leader is after.
+        if proof == Proof::Grant || !office.leadership.seems_to_last(office.now()) {
+            office.leadership.confirm().await.map_err(|error| error.to_string())?;
+        }
         let shared = &self.assignments.inner.shared;
         let (newest, compacted) = (shared.newest(), shared.compacted());
         let (mut taker, mut first) = (0, newest);

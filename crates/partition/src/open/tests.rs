@@ -9,14 +9,15 @@ use base::{ManualClock, SeededRandom, Shutdown};
 use bytes::Bytes;
 use engine::fault::{CommitFault, Delay, FaultEngine, ReadFault};
 use engine::{KeySpan, MemoryEngine, ReadError, Scan, ScanPage, Usage};
-use model::{Key, KeyMeta, KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue, Txn};
+use futures_util::FutureExt;
+use model::{Key, KeyMeta, KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue, ReadRevision, Txn};
 use tokio::sync::Barrier;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::loading::{INDEX_PIECES_MAX, LEASE_PIECES};
 use super::vacancy::Silence;
 use super::*;
-use crate::{Authority, Confirmed, NotConfirmed};
+use crate::{Authority, Confirmed, NotConfirmed, Proof};
 
 const LEASE: LeaderLease = LeaderLease { length: Duration::from_secs(2) };
 
@@ -54,6 +55,8 @@ struct Troubled {
     locks_to_come: watch::Sender<u32>,
     /// It cannot be read at all.
     is_away: AtomicBool,
+    /// Nobody is told the time while a test holds this.
+    tells_time: tokio::sync::Mutex<()>,
     /// Values never come.
     has_slow_values: AtomicBool,
     scanned_back_to: ScannedBackTo,
@@ -153,6 +156,7 @@ impl Engine for Troubled {
     }
 
     async fn time(&self) -> Result<Duration, ReadError> {
+        drop(self.tells_time.lock().await);
         Ok(self.clock.now())
     }
 
@@ -567,21 +571,59 @@ async fn the_pieces_of_the_leases_are_read_at_the_same_time_and_leave_none_out()
     assert_eq!((tables.leases, tables.alarms.len()), (system.leases().into_iter().collect(), 1));
 }
 
+/// A leader of two partitions with a clock of its own, and its way to the engine.
+async fn leader_of_halves(engine: &Arc<Troubled>, clock: &ManualClock) -> (Store, Arc<FaultEngine>) {
+    let way = Arc::new(FaultEngine::new(engine.clone()));
+    let world = World { engine: way.clone(), clock: Arc::new(clock.clone()), ..engine.world(1) };
+    let partitions = PartitionMap::split_at(&[Key::new("m").unwrap()]).unwrap();
+    (Store::open(world, Settings { partitions, ..leased() }).await.unwrap(), way)
+}
+
 #[tokio::test]
-async fn a_leader_whose_lease_has_run_out_gives_an_owner_no_revisions() {
-    let engine = Arc::new(Troubled::default());
-    let leader = leader_on(engine.clone(), Some(LEASE)).await;
-    let (assignments, member) = (leader.assignments(), Incarnation(7));
+async fn a_leader_whose_lease_has_run_out_gives_an_owner_no_revisions_unless_its_own_clock_has_stood_still() {
+    let (engine, own_clock) = (Arc::new(Troubled::default()), ManualClock::default());
+    let (leader, way) = leader_of_halves(&engine, &own_clock).await;
+    let (assignments, member, system) = (leader.assignments(), Incarnation(7), &leader.system);
+    let record = async |lease| system.grant(LeaseId(lease), LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    record(1).await;
     let ((says, from_member), (to_member, mut hears)) = (unbounded_channel(), unbounded_channel());
     tokio::join!(assignments.serve(member, from_member, to_member), async move {
         assert!(assignments.assign(0, Some(member)));
         let Some(ToOwner::Assign(tenure, _)) = hears.recv().await else { panic!() };
         says.send(FromOwner::Owns(tenure)).unwrap();
-        for (request, has_lease) in [(1, true), (2, false)] {
-            says.send(FromOwner::Take(tenure, request, 1, Vec::new())).unwrap();
-            let Some(ToOwner::Granted(_, _, granted)) = hears.recv().await else { panic!() };
-            assert_eq!(granted.is_ok(), has_lease);
+        let mut is_granted = async |proof| {
+            says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), proof)).unwrap();
+            matches!(hears.recv().await, Some(ToOwner::Granted(_, _, Ok(_))))
+        };
+        assert!(is_granted(Proof::Grant).await);
+        engine.clock.advance(LEASE.length);
+        assert_eq!((is_granted(Proof::Grant).await, is_granted(Proof::Slot).await), (false, true));
+
+        // A record counts from its begin, however late its answer is.
+        let answer = way.hold_next_answer();
+        let ((), _next_heartbeat) = tokio::join!(record(2), async {
+            answer.reached().await;
+            own_clock.advance(LEASE.length);
             engine.clock.advance(LEASE.length);
-        }
+            answer.release();
+            way.hold_next_commit()
+        });
+        assert!(!is_granted(Proof::Slot).await);
+    });
+}
+
+#[tokio::test]
+async fn a_read_waits_for_nothing_that_is_acknowledged_while_the_lease_is_looked_at() {
+    let engine = Arc::new(Troubled::default());
+    let (Store { keys, system: _leads, .. }, way) = leader_of_halves(&engine, &engine.clock).await;
+    let (silence, mut view) = (engine.tells_time.lock().await, pin!(keys.view(ReadRevision::Latest)));
+    assert!(view.as_mut().now_or_never().is_none());
+    let earlier = way.hold_next_commit();
+    tokio::join!(put(&keys, "a"), async {
+        earlier.reached().await;
+        assert_eq!(put(&keys, "z").await.get(), 3);
+        drop(silence);
+        assert_eq!(view.now_or_never().expect("it waits for 3").unwrap().revision(), Revision::FIRST);
+        earlier.release();
     });
 }

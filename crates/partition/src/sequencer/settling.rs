@@ -31,7 +31,7 @@ impl Sequencer {
             if self.may_have_seen_later(round.told) {
                 return Err(AppendError::Deposed("another process owns the partition by now".to_owned()));
             }
-            return self.source.confirm().await.map_err(AppendError::Refused);
+            return if round.is_confirmed { Ok(()) } else { self.source.confirm().await };
         };
         let class = if round.puts() { BatchClass::Normal } else { BatchClass::Reclaim };
         let bodies = self.bodies(round, held);

@@ -215,6 +215,7 @@ impl SystemSequencer {
         }
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.shown();
+            self.log.prepare();
         }
         // Without the time the record is as good; the lease just does not get longer.
         let begun = self.leadership.begin_record().await.unwrap_or(None);
@@ -235,6 +236,7 @@ impl SystemSequencer {
         let slot = appended?;
         self.leadership.note_durable(self.log.now());
         self.leadership.extend(begun).await;
+        self.leadership.seem_to_extend(since);
         self.trail.push(slot, Holds::Changes);
         Ok(())
     }

@@ -13,8 +13,8 @@ use layout::map::PartitionMap;
 use layout::system::Alarm;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{
-    Assignments, Before, Detached, FromOwner, Grant, Presence, ReadFailure, Settings, SplitFailure, Store,
-    Tenure, ToOwner, TxnFailure, World,
+    Assignments, Before, Detached, FromOwner, Grant, Presence, Proof, ReadFailure, Settings, SplitFailure,
+    Store, Tenure, ToOwner, TxnFailure, World,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
@@ -190,6 +190,53 @@ async fn a_partition_is_not_taken_up_while_a_batch_of_the_one_that_it_was_split_
         };
         let (stuck, ()) = tokio::join!(owner.txn(put("z", "never")), split);
         assert_eq!(stuck.unwrap_err(), TxnFailure::Elsewhere);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_owner_prepares_its_commit_while_it_asks_for_revisions() {
+    with_owner(async |owner, mut leader| {
+        leader.assign(1).await;
+        let granting = async {
+            let Some(FromOwner::Take(tenure, request, 1, _, Proof::Slot)) = leader.hears.recv().await else {
+                panic!()
+            };
+            let prepared = owner.engine.prepared();
+            leader.says.send(ToOwner::Granted(tenure, request, grant_of(3, 2))).unwrap();
+            let Some(FromOwner::Settle(_, request, settled)) = leader.hears.recv().await else { panic!() };
+            assert_eq!(prepared, Some(space().log_key(USER, settled.slot)));
+            leader.says.send(ToOwner::Settled(tenure, request)).unwrap();
+        };
+        join(owner.txn(put("a", "new")), granting).await.0.unwrap();
+    })
+    .await;
+}
+
+/// R1. The revisions may be those of a leader that was deposed, and no slot is written that would show it.
+#[tokio::test]
+async fn an_owner_that_has_taken_revisions_and_changed_nothing_asks_again_before_it_answers() {
+    with_owner(async |owner, mut leader| {
+        leader.assign(1).await;
+        for (word, expected) in
+            [(grant_of(2, 2), Ok(2)), (Err("no lease".to_owned()), Err(TxnFailure::Elsewhere))]
+        {
+            let granting = async {
+                let (tenure, request) = leader.asked().await;
+                leader.says.send(ToOwner::Granted(tenure, request, grant_of(3, 2))).unwrap();
+                settle().await;
+                assert!(
+                    matches!(leader.hears.try_recv(), Ok(FromOwner::Settle(..))),
+                    "nobody waits for 3 meanwhile"
+                );
+                let Ok(FromOwner::Take(_, request, 0, _, Proof::Grant)) = leader.hears.try_recv() else {
+                    panic!()
+                };
+                leader.says.send(ToOwner::Granted(tenure, request, word)).unwrap();
+            };
+            let (answer, ()) = join(owner.txn(delete("absent")), granting).await;
+            assert_eq!(answer.map(|outcome| outcome.revision.get()), expected);
+        }
     })
     .await;
 }
@@ -489,7 +536,7 @@ async fn no_revisions_are_lent_over_a_line_that_has_ended() {
     let taking_back = engine.hold_next_commit();
     let lent = over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, _| {
         says.send(FromOwner::Owns(tenure)).unwrap();
-        says.send(FromOwner::Take(tenure, 1, 1, Vec::new())).unwrap();
+        says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), Proof::Slot)).unwrap();
     });
     tokio::join!(lent, async {
         taking_back.reached().await;
@@ -546,7 +593,7 @@ async fn an_owner_that_does_not_get_done_holds_nobody_up_for_long() {
     let (assignments, member) = (leader.assignments(), Incarnation(7));
     over_a_line(assignments, member, async |tenure, says, hears| {
         says.send(FromOwner::Owns(tenure)).unwrap();
-        says.send(FromOwner::Take(tenure, 1, 1, Vec::new())).unwrap();
+        says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), Proof::Slot)).unwrap();
         assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
         assert_eq!(assignments.failures(member), 0);
         while !assignments.is_here(0) {
@@ -583,7 +630,7 @@ async fn a_leader_that_sleeps_while_it_takes_a_partition_back_takes_nothing_of_t
         let over = Shutdown::new();
         let lending = over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, hears| {
             says.send(FromOwner::Owns(tenure)).unwrap();
-            says.send(FromOwner::Take(tenure, 1, 2, Vec::new())).unwrap();
+            says.send(FromOwner::Take(tenure, 1, 2, Vec::new(), Proof::Slot)).unwrap();
             assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
             let passing = std::iter::repeat_n(ReadFault::Pass, reads_before);
             engine.script_reads(passing.chain([ReadFault::Delay(SLOW)]));
@@ -613,7 +660,7 @@ async fn what_an_owner_has_left_on_its_keys_is_settled_and_nothing_of_others() {
     let assignments = leader.assignments();
     over_a_line(assignments, Incarnation(7), async |tenure, says, hears| {
         says.send(FromOwner::Owns(tenure)).unwrap();
-        says.send(FromOwner::Take(tenure, 1, 1, Vec::new())).unwrap();
+        says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), Proof::Slot)).unwrap();
         assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
         assert_eq!(engine.settled(&keys), [true; 4], "when the store was opened");
         while !assignments.is_here(0) {
@@ -717,7 +764,7 @@ async fn a_line_that_breaks_with_something_undone_is_a_failure_that_outlives_it(
     assert_eq!(assignments.failures(member), 1, "it had not taken the partition over");
     over_a_line(assignments, member, async |tenure, says, hears| {
         says.send(FromOwner::Owns(tenure)).unwrap();
-        says.send(FromOwner::Take(tenure, 1, 1, Vec::new())).unwrap();
+        says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), Proof::Slot)).unwrap();
         assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
     })
     .await;

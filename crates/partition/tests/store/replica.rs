@@ -365,7 +365,7 @@ async fn an_owner_that_finds_out_late_that_it_has_a_successor_knows_what_that_ha
         assert!(matches!(from_owner.recv().await, Some(FromOwner::Owns(_))));
         let late = owner.txn(put("a", "late"));
         let meanwhile = async {
-            let Some(FromOwner::Take(_, request, 1, _)) = from_owner.recv().await else { panic!() };
+            let Some(FromOwner::Take(_, request, 1, ..)) = from_owner.recv().await else { panic!() };
             let hold = owner.engine.hold_next_commit();
             let (first, newest) = (Revision::new(9), Revision::new(2));
             let grant = Grant {

@@ -203,6 +203,10 @@ impl Engine for MeasuredEngine {
         outcome
     }
 
+    fn prepare(&self, first_insert: Bytes) {
+        self.engine.prepare(first_insert);
+    }
+
     async fn split_points(&self, range: KeySpan, pieces: usize) -> Result<Vec<Bytes>, ReadError> {
         self.engine.split_points(range, pieces).await
     }

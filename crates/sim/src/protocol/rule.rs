@@ -181,7 +181,10 @@ rules! {
         "An owner takes a log up only when its replica shows all that the log has.",
         "lending-look" => ReadsAreFresh;
     AskChecksTheLease "ask-checks-the-lease" "inv. 11"
-        "The leader looks at its lease when an owner's ask has come.",
+        "The leader looks at its lease when an owner's ask for no revisions has come.",
+        "lending-look" => ReadsAreFresh;
+    OwnerThatLooksAsksAgain "owner-that-looks-asks-again" "R1"
+        "An owner that has taken revisions and changed nothing asks the leader again before it answers.",
         "lending-look" => ReadsAreFresh;
     OwnerThatLooksSeesNothingLater "owner-that-looks-sees-nothing-later" "R1"
         "An owner answers what changed nothing only if it has seen no change of others above what it was granted.",

@@ -2,7 +2,7 @@
 
 use layout::log::{Epoch, PartitionId, Slot};
 use model::{LeaseId, Revision};
-use partition::{Before, Detached, FromOwner, Grant, Settled, Tenure, ToOwner};
+use partition::{Before, Detached, FromOwner, Grant, Proof, Settled, Tenure, ToOwner};
 use proto::peer as wire;
 use proto::peer::own_request::Said as FromOwnerSaid;
 use proto::peer::own_response::Said as ToOwnerSaid;
@@ -14,9 +14,17 @@ pub(in crate::peer) fn from_owner_to_wire(message: FromOwner) -> wire::OwnReques
     let (tenure, said) = match message {
         FromOwner::Owns(tenure) => (tenure, FromOwnerSaid::Owns(wire::Owns {})),
         FromOwner::Released(tenure) => (tenure, FromOwnerSaid::Released(wire::Released {})),
-        FromOwner::Take(tenure, request, count, leases) => {
+        FromOwner::Take(tenure, request, count, leases, proof) => {
             let leases = leases.into_iter().map(|LeaseId(lease)| lease).collect();
-            (tenure, FromOwnerSaid::Take(wire::Take { request, count: count as u64, leases }))
+            (
+                tenure,
+                FromOwnerSaid::Take(wire::Take {
+                    request,
+                    count: count as u64,
+                    leases,
+                    slot_proves: proof == Proof::Slot,
+                }),
+            )
         }
         FromOwner::Settle(tenure, request, Settled { taker, slot: Slot(slot), events }) => {
             let events = events.iter().map(|event| event_to_wire(event)).collect();
@@ -43,9 +51,10 @@ pub(in crate::peer) fn from_owner(message: wire::OwnRequest) -> Result<FromOwner
     Ok(match message.said.ok_or("it says nothing")? {
         FromOwnerSaid::Owns(_) => FromOwner::Owns(tenure),
         FromOwnerSaid::Released(_) => FromOwner::Released(tenure),
-        FromOwnerSaid::Take(wire::Take { request, count, leases }) => {
+        FromOwnerSaid::Take(wire::Take { request, count, leases, slot_proves }) => {
             let leases = leases.into_iter().map(LeaseId).collect();
-            FromOwner::Take(tenure, request, size(count)?, leases)
+            let proof = if slot_proves { Proof::Slot } else { Proof::Grant };
+            FromOwner::Take(tenure, request, size(count)?, leases, proof)
         }
         FromOwnerSaid::Settle(wire::Settle { request, taker, slot, events }) => {
             let events = events_from_wire(events)?;
@@ -183,7 +192,8 @@ mod tests {
         for message in [
             FromOwner::Owns(TENURE),
             FromOwner::Released(TENURE),
-            FromOwner::Take(TENURE, 1, 4096, vec![LeaseId(3)]),
+            FromOwner::Take(TENURE, 1, 4096, vec![LeaseId(3)], Proof::Slot),
+            FromOwner::Take(TENURE, 1, 0, Vec::new(), Proof::Grant),
             FromOwner::Settle(TENURE, 0, Settled { taker: 2, slot: Slot(6), events: Vec::new() }),
             FromOwner::Detached(TENURE, 4, Ok(Detached { deleted: 2, left: 1 })),
             FromOwner::Detached(TENURE, 4, Err("why".to_owned())),

@@ -65,7 +65,7 @@ mod tests {
     }
 
     fn take(place: usize) -> FromOwner {
-        FromOwner::Take(tenure(place), 1, 1, Vec::new())
+        FromOwner::Take(tenure(place), 1, 1, Vec::new(), partition::Proof::Slot)
     }
 
     /// The places of the partitions of which something goes now.

@@ -90,6 +90,12 @@ impl Lending {
             next.send_away(command);
             return steps.add(next, || format!("F{who} sees another's change, and sends {command} away"));
         }
+        // `Source::confirm`. What the leader would say later it would say now too.
+        let is_refused = !state.lender_of(who).is_some_and(|lender| self.passes_its_check(state, lender));
+        if grant.number.is_some() && is_refused && self.keeps(Rule::OwnerThatLooksAsksAgain) {
+            next.send_away(command);
+            return steps.add(next, || format!("F{who} asks again in vain, and sends {command} away"));
+        }
         let violation = self.answer_unchanged(&mut next, command, grant.newest, index);
         steps.add_checked(next, violation, || format!("F{who} answers {command}, which changes nothing"));
     }

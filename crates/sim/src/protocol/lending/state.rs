@@ -88,7 +88,7 @@ pub(super) struct Owner {
 pub(super) enum Stage {
     Assigned,
     Idle,
-    /// The leader has looked at its lease, and has still to give a number.
+    /// The leader has heard it, and has still to give a number.
     Asks(Command, Grant),
     Granted(Command, Grant),
     Commits(Batch),
@@ -162,8 +162,13 @@ impl State {
 
     /// Whether some leader has lent a partition to this owner, and not taken it back.
     pub(super) fn is_listened_to(&self, who: usize) -> bool {
-        let mut holds = self.all_leaders().flat_map(|(_, leader)| leader.holds);
-        holds.any(|hold| matches!(hold, Hold::Lent { owner, .. } if usize::from(owner) == who))
+        self.lender_of(who).is_some()
+    }
+
+    /// The leader that listens to this owner.
+    pub(super) fn lender_of(&self, who: usize) -> Option<usize> {
+        let is_lent = |hold: &Hold| matches!(*hold, Hold::Lent { owner, .. } if usize::from(owner) == who);
+        self.all_leaders().find_map(|(lender, leader)| leader.holds.iter().any(is_lent).then_some(lender))
     }
 
     /// The write among these changes whose client waits.

@@ -82,12 +82,10 @@ impl Lending {
         }
     }
 
-    /// `Asking::take` and the first half of `Assigned::grant`. Who is refused gives the partition back.
+    /// `Asking::take` and the first half of `Assigned::grant`. Who is refused gives the partition back. Revisions are given
+    /// whatever the lease is, as by a leader whose clock has stood still; a look takes one where it might have written.
     fn hear_ask(&self, state: &State, who: usize, (to, owner): (usize, Owner), steps: &mut Steps<State>) {
         let leader = state.leader(who);
-        if !state.is_confirmed(who) && self.keeps(Rule::AskChecksTheLease) {
-            return;
-        }
         let own = self.commands(state).filter(|(_, keys)| keys.without(owner.keys).is_empty());
         let detach = self.has_to_detach(state, leader, owner.keys).then_some(Command::Detach);
         for command in own.map(|(command, _)| command).chain(detach) {
@@ -95,12 +93,18 @@ impl Lending {
             let grant = Grant { number: None, newest: leader.numbering.newest, is_attachable };
             let mut next = *state;
             next.invoke(command);
-            next.owner_mut(to).stage = match command {
-                Command::Look(_) => Stage::Granted(command, grant),
-                _ => Stage::Asks(command, grant),
-            };
+            if matches!(command, Command::Look(_)) && self.passes_its_check(state, who) {
+                next.owner_mut(to).stage = Stage::Granted(command, grant);
+                steps.add(next, || format!("L{who} confirms F{to} for {command}"));
+            }
+            next.owner_mut(to).stage = Stage::Asks(command, grant);
             steps.add(next, || format!("F{to} asks L{who} for {command}"));
         }
+    }
+
+    /// Whether a leader answers an ask with `Proof::Grant`.
+    pub(super) fn passes_its_check(&self, state: &State, who: usize) -> bool {
+        state.is_confirmed(who) || !self.keeps(Rule::AskChecksTheLease)
     }
 
     /// The end of `Assigned::listen`, and `Assigned::take_over`. An owner that is recalled gives the partition back when it
