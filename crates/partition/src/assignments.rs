@@ -358,7 +358,7 @@ mod tests {
             let Some(ToOwner::Assign(tenure, _)) = hears.recv().await else { panic!() };
             says.send(FromOwner::Owns(tenure)).unwrap();
             engine.set(200);
-            says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), crate::Proof::Slot)).unwrap();
+            says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), crate::Proof::Grant)).unwrap();
             assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Err(_)))));
         };
         tokio::join!(assignments.serve(member, from_member, to_member), script);

@@ -76,7 +76,7 @@ struct Leased {
     lease: LeaderLease,
     /// Until when nobody else can have taken over.
     until: Mutex<Option<Duration>>,
-    /// The same by the machine's clock; zero until the first record behind the takeover's own.
+    /// The same by the machine's clock; zero while there is no lease.
     seems_until: Mutex<Duration>,
     /// This process's last slot of the system partition, while the engine has no space for the next one.
     full_after: Mutex<Option<Slot>>,

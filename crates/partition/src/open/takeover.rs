@@ -140,10 +140,12 @@ impl Opening {
         begun: Option<Duration>,
         writes: &[Write],
     ) -> Result<Result<Slot, String>, OpenFailure> {
+        let since = log.now();
         match log.append(log.end().1, Body::System(Vec::new()), BatchClass::Urgent, || writes.to_vec()).await
         {
             Ok(slot) => {
                 self.leadership.extend(begun).await;
+                self.leadership.seem_to_extend(since);
                 Ok(Ok(slot))
             }
             Err(AppendError::Refused(reason) | AppendError::NoSpace(reason)) => Ok(Err(reason)),

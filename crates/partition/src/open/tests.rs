@@ -584,8 +584,7 @@ async fn a_leader_whose_lease_has_run_out_gives_an_owner_no_revisions_unless_its
     let (engine, own_clock) = (Arc::new(Troubled::default()), ManualClock::default());
     let (leader, way) = leader_of_halves(&engine, &own_clock).await;
     let (assignments, member, system) = (leader.assignments(), Incarnation(7), &leader.system);
-    let record = async |lease| system.grant(LeaseId(lease), LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
-    record(1).await;
+    let record = async || system.grant(LeaseId(1), LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
     let ((says, from_member), (to_member, mut hears)) = (unbounded_channel(), unbounded_channel());
     tokio::join!(assignments.serve(member, from_member, to_member), async move {
         assert!(assignments.assign(0, Some(member)));
@@ -601,7 +600,7 @@ async fn a_leader_whose_lease_has_run_out_gives_an_owner_no_revisions_unless_its
 
         // A record counts from its begin, however late its answer is.
         let answer = way.hold_next_answer();
-        let ((), _next_heartbeat) = tokio::join!(record(2), async {
+        let ((), _next_heartbeat) = tokio::join!(record(), async {
             answer.reached().await;
             own_clock.advance(LEASE.length);
             engine.clock.advance(LEASE.length);
