@@ -87,12 +87,14 @@ impl Lending {
         // `Shared::is_changed_by_others`.
         let later = index.without(owner.index).without(state.logs.through(grant.newest));
         if !later.is_empty() && self.keeps(Rule::OwnerThatLooksSeesNothingLater) {
+            next.owner_mut(who).is_deposed = true;
             next.send_away(command);
             return steps.add(next, || format!("F{who} sees another's change, and sends {command} away"));
         }
         // `Source::confirm`. What the leader would say later it would say now too.
         let is_refused = !state.lender_of(who).is_some_and(|lender| self.passes_its_check(state, lender));
         if grant.number.is_some() && is_refused && self.keeps(Rule::OwnerThatLooksAsksAgain) {
+            next.owner_mut(who).is_deposed = true;
             next.send_away(command);
             return steps.add(next, || format!("F{who} asks again in vain, and sends {command} away"));
         }
@@ -109,6 +111,7 @@ impl Lending {
             Outcome::Refused => owner.pen.behind(owner.pen.revision),
             Outcome::Deposed => owner.pen,
         };
+        owner.is_deposed = outcome == Outcome::Deposed;
         owner.index = owner.index.or(changes);
         owner.stage = Stage::Tells { number: batch.revision, changes };
         if outcome != Outcome::Durable {

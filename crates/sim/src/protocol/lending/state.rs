@@ -82,6 +82,8 @@ pub(super) struct Owner {
     /// The changes of these keys that it knows for certain: its replica may have more.
     pub(super) index: Set,
     pub(super) stage: Stage,
+    /// Its sequencer has ended with `AppendError::Deposed`: it asks no more.
+    pub(super) is_deposed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

@@ -46,6 +46,7 @@ impl Lending {
             pen,
             index: Set::default(),
             stage: Stage::Assigned,
+            is_deposed: false,
         });
         steps.add(next, || format!("L{who} lends P{} to F{owner}", partition + 1));
     }
@@ -55,6 +56,7 @@ impl Lending {
         let ((who, partition), Some(owner)) = (place, state.owners[to]) else { return };
         let mut next = *state;
         match owner.stage {
+            Stage::Idle if owner.is_deposed => {}
             Stage::Idle => self.hear_ask(state, who, (to, owner), steps),
             // The second half of `Assigned::grant`.
             Stage::Asks(command, mut grant) => {
