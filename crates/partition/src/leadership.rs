@@ -140,13 +140,6 @@ impl Leadership {
         self.leased.as_ref().is_none_or(|leased| now < *leased.seems_until.lock())
     }
 
-    /// [`Leadership::extend`] by the machine's clock, for [`Leadership::seems_to_last`].
-    pub(crate) fn seem_to_extend(&self, begun: Duration) {
-        if let Some(leased) = &self.leased {
-            *leased.seems_until.lock() = begun + leased.lease.length;
-        }
-    }
-
     /// The time at which a record of the system partition begins to be written. If it becomes durable, the lease runs
     /// from then.
     pub(crate) async fn begin_record(&self) -> Result<Option<Duration>, ReadError> {
@@ -157,7 +150,11 @@ impl Leadership {
     }
 
     /// A record of the system partition that was begun then is durable, as its newest: nobody takes over for a lease.
-    pub(crate) async fn extend(&self, begun: Option<Duration>) {
+    /// `since` is its begin by the machine's clock, for [`Leadership::seems_to_last`].
+    pub(crate) async fn extend(&self, begun: Option<Duration>, since: Duration) {
+        if let Some(leased) = &self.leased {
+            *leased.seems_until.lock() = since + leased.lease.length;
+        }
         let begun = match is_planted(PlantedBug::LeaseFromTheEnd) {
             true => self.begin_record().await.unwrap_or(begun),
             false => begun,

@@ -80,7 +80,7 @@ async fn a_lease_runs_from_the_beginning_of_the_last_record() {
     assert_eq!(leadership.confirm().await, Err(NotConfirmed::Lapsed), "nothing was written yet");
     let begun = leadership.begin_record().await.unwrap();
     engine.set(102);
-    leadership.extend(begun).await;
+    leadership.extend(begun, Duration::ZERO).await;
     assert_eq!(leadership.confirm().await, Ok(()));
     engine.set(103);
     assert_eq!(
@@ -95,8 +95,8 @@ async fn a_record_that_is_known_late_does_not_shorten_the_lease() {
     let (engine, leadership) = leased();
     let late = leadership.begin_record().await.unwrap();
     engine.set(102);
-    leadership.extend(leadership.begin_record().await.unwrap()).await;
-    leadership.extend(late).await;
+    leadership.extend(leadership.begin_record().await.unwrap(), Duration::ZERO).await;
+    leadership.extend(late, Duration::ZERO).await;
     engine.set(104);
     assert_eq!(leadership.confirm().await, Ok(()));
 }
@@ -104,7 +104,7 @@ async fn a_record_that_is_known_late_does_not_shorten_the_lease() {
 #[tokio::test]
 async fn without_the_time_nothing_is_confirmed() {
     let (engine, leadership) = leased();
-    leadership.extend(leadership.begin_record().await.unwrap()).await;
+    leadership.extend(leadership.begin_record().await.unwrap(), Duration::ZERO).await;
     engine.set(0);
     assert!(matches!(leadership.confirm().await, Err(NotConfirmed::Clock(_))));
 }
@@ -112,7 +112,7 @@ async fn without_the_time_nothing_is_confirmed() {
 #[tokio::test]
 async fn who_has_given_up_confirms_nothing() {
     let (_engine, leadership) = leased();
-    leadership.extend(leadership.begin_record().await.unwrap()).await;
+    leadership.extend(leadership.begin_record().await.unwrap(), Duration::ZERO).await;
     assert!(leadership.release());
     assert_eq!(leadership.confirm().await, Err(NotConfirmed::Lapsed));
 }

@@ -144,8 +144,7 @@ impl Opening {
         match log.append(log.end().1, Body::System(Vec::new()), BatchClass::Urgent, || writes.to_vec()).await
         {
             Ok(slot) => {
-                self.leadership.extend(begun).await;
-                self.leadership.seem_to_extend(since);
+                self.leadership.extend(begun, since).await;
                 Ok(Ok(slot))
             }
             Err(AppendError::Refused(reason) | AppendError::NoSpace(reason)) => Ok(Err(reason)),

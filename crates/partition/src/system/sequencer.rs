@@ -235,8 +235,7 @@ impl SystemSequencer {
         }
         let slot = appended?;
         self.leadership.note_durable(self.log.now());
-        self.leadership.extend(begun).await;
-        self.leadership.seem_to_extend(since);
+        self.leadership.extend(begun, since).await;
         self.trail.push(slot, Holds::Changes);
         Ok(())
     }

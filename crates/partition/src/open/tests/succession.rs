@@ -115,7 +115,7 @@ async fn about_to_take_over(
         (leader_of(partitions as u64, engine).await, Arc::new(FaultEngine::new(engine.clone())));
     let opening =
         Opening::new(World { engine: way.clone(), ..engine.world(1) }, leased(), Presence::default());
-    opening.leadership.extend(Some(engine.clock.now())).await;
+    opening.leadership.extend(Some(engine.clock.now()), engine.clock.now()).await;
     let taking = async move {
         let epoch = Epoch::in_term(Epoch(dead.term() + 1), 0).unwrap();
         Ok(opening.take_over_together((0..partitions).map(PartitionId::at).collect(), epoch).await?.len())
