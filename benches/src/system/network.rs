@@ -1,6 +1,6 @@
 //! A network between the processes of a system, on one machine: each is told the address of a relay that holds all bytes back.
 //!
-//! It needs no rights, as `tc netem` does. It loses nothing, has no bandwidth, and TCP's own handshake and windows do not see it.
+//! Unlike `tc netem` it needs no rights. It loses nothing, limits no bandwidth, and TCP's own handshake and windows do not see it.
 
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
