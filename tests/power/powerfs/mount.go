@@ -1,6 +1,7 @@
 package powerfs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -33,6 +34,11 @@ type Mounted struct {
 
 // Mount shows the disk at an existing directory until Unmount.
 func (d *Disk) Mount(dir string) (*Mounted, error) {
+	return Serve(dir, &node{disk: d, of: d.root}, fs.Options{RootStableAttr: &fs.StableAttr{Ino: d.root.number}})
+}
+
+// Serve shows any file system at an existing directory until Unmount.
+func Serve(dir string, root fs.InodeEmbedder, how fs.Options) (*Mounted, error) {
 	// Opened here and not by the library: no store that the tests start may inherit it. While somebody holds it, the
 	// kernel waits for answers that nobody gives any more.
 	fd, err := syscall.Open(device, syscall.O_RDWR|syscall.O_CLOEXEC, 0)
@@ -45,10 +51,8 @@ func (d *Disk) Mount(dir string) (*Mounted, error) {
 		_ = syscall.Close(fd)
 		return nil, cannot("mount "+dir, err)
 	}
-	root := &node{disk: d, of: d.root}
-	raw := fs.NewNodeFS(root, &fs.Options{RootStableAttr: &fs.StableAttr{Ino: d.root.number}})
-	mount := fuse.MountOptions{MaxWrite: transferBytes, DisableXAttrs: true, IgnoreSecurityLabels: true}
-	server, err := fuse.NewServer(raw, fmt.Sprintf("/dev/fd/%d", fd), &mount)
+	how.MaxWrite, how.DisableXAttrs, how.IgnoreSecurityLabels = cmp.Or(how.MaxWrite, transferBytes), true, true
+	server, err := fuse.NewServer(fs.NewNodeFS(root, &how), fmt.Sprintf("/dev/fd/%d", fd), &how.MountOptions)
 	if err != nil {
 		_ = syscall.Unmount(dir, unix.MNT_DETACH)
 		_ = syscall.Close(fd)
