@@ -40,6 +40,7 @@ enum Play {
     Objects { clients: usize },
     NodeLeases,
     Cold,
+    Reboot,
     KubeBrain,
     Pods,
     Unlimited,
@@ -50,6 +51,7 @@ enum Play {
     Compaction,
     Scattered,
     Start,
+    StartAfterReboot,
     Fleet,
     Latency,
     Takeover { row: &'static str, going: takeover::Going },
@@ -224,6 +226,13 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     };
     add("node leases", "lease objects of nodes updated in turn", &["node-lease/300c"], 400, Play::NodeLeases);
     add("cold reads", "all objects read after a restart, also from the disk", &cold::ROWS, 512, Play::Cold);
+    add(
+        "reboot",
+        "all pods read after a start with no file in memory",
+        &cold::REBOOT_ROWS,
+        2048,
+        Play::Reboot,
+    );
     let rows = ["kubebrain/insert", "kubebrain/insert-read", "kubebrain/delete"];
     add("kubebrain", "the runs of KubeBrain's published table", &rows, 512, Play::KubeBrain);
     let about = "lists of all pods: in pages, streamed, counted, and under 2,000 updates a second";
@@ -246,6 +255,8 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     add("scattered", about, &scattered::ROWS, 2048, Play::Scattered);
     let rows = ["start/killed", "start/clean"];
     add("start", "the start of a server on many keys", &rows, 512, Play::Start);
+    let about = "the start of a server on many keys, with no file in memory";
+    add("start after a reboot", about, &[starts::REBOOT_ROW], 512, Play::StartAfterReboot);
     let about = "what each server of a fleet pays, by where clients are and who owns their keys";
     add("fleet", about, &fleet::rows(), 512, Play::Fleet);
     let about = "one request by itself, and beside 1,000 creates a second: for --round-trip";
@@ -331,7 +342,9 @@ impl Scenario {
     /// How often it is played: the same for all of a series.
     fn rounds(&self, scale: &Scale) -> usize {
         match self.play {
-            Play::Expiry { .. } | Play::Compaction | Play::Start => scale.long_rounds,
+            Play::Expiry { .. } | Play::Compaction | Play::Start | Play::StartAfterReboot => {
+                scale.long_rounds
+            }
             _ => scale.rounds,
         }
     }
@@ -342,6 +355,7 @@ impl Scenario {
             Play::Objects { clients } => objects::phases(stage, self, clients).await,
             Play::NodeLeases => objects::node_leases(stage, self.value_bytes).await,
             Play::Cold => cold::play(stage, self.value_bytes).await,
+            Play::Reboot => cold::after_reboot(stage, self.value_bytes).await,
             Play::KubeBrain => objects::kubebrain(stage, self.value_bytes).await,
             Play::Pods => pods::play(stage, self.value_bytes).await,
             Play::Unlimited => pods::unlimited(stage, self.value_bytes).await,
@@ -355,6 +369,7 @@ impl Scenario {
             Play::Compaction => history::compaction(stage, self.value_bytes).await,
             Play::Scattered => scattered::play(stage, self.value_bytes).await,
             Play::Start => starts::play(stage, self.value_bytes).await,
+            Play::StartAfterReboot => starts::after_reboot(stage, self.value_bytes).await,
             Play::Fleet => fleet::play(stage, self.value_bytes).await,
             Play::Takeover { row, going } => takeover::play(stage, row, going, self.value_bytes).await,
             Play::Raw => raw::play(stage, self.value_bytes).await,

@@ -191,7 +191,7 @@ const START_POLL: Duration = Duration::from_millis(5);
 
 impl Running {
     /// Returns the time to the first answer; of a fleet that of its first server.
-    async fn start(&mut self) -> Result<Duration, Error> {
+    pub(crate) async fn start(&mut self) -> Result<Duration, Error> {
         let (began, mut took) = (SystemClock.now(), Duration::ZERO);
         if let System::Peer { address, .. } = &self.system {
             self.endpoints = vec![Endpoint { address: address.clone(), tls: None }];
@@ -327,14 +327,14 @@ impl Running {
         self.system.is_store() && !matches!(self.system, System::Peer { .. })
     }
 
-    /// Stops the process and starts it again on what it has stored; returns the time from its start to its first
-    /// answer. With `kill` it is not asked, but killed.
-    pub(crate) async fn restart(&mut self, kill: bool) -> Result<Duration, Error> {
+    /// Ends the processes that answer, so that they can be started again on what they have stored. With `kill` they are not asked,
+    /// but killed.
+    pub(crate) async fn end_servers(&mut self, kill: bool) -> Result<(), Error> {
         for child in &mut self.front {
             child.stop(kill).await?;
         }
         self.front.clear();
-        self.start().await
+        Ok(())
     }
 
     /// Ends the server at this place, and leaves the others. With `kill` it is not asked, but killed.

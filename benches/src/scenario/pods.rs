@@ -47,7 +47,7 @@ pub(super) enum Listing {
 /// As kubectl and controllers ask.
 pub(super) const PAGES: Listing = Listing::Pages(500);
 /// As kube-apiserver fills and checks its cache where it does not stream.
-const LONG_PAGES: Listing = Listing::Pages(10_000);
+pub(super) const LONG_PAGES: Listing = Listing::Pages(10_000);
 /// Clients that count or probe.
 const CALLERS: usize = 16;
 /// Updates a second of the pods while these are listed, and the clients for them.
@@ -77,18 +77,17 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     if stage.wants("probe/16c") {
         stage.measure("probe/16c", probing(&link, phase)).await?;
     }
-    let pace = Pace { clients: UPDATE_CLIENTS, time: phase, rate: Some(UPDATES_PER_SEC) };
     let row = "update-2000/alone";
     if stage.wants(row) {
-        stage.measure(row, updating(stage, &objects, pace)).await?;
+        stage.measure(row, updating(stage, &objects, update_pace(phase))).await?;
     }
-    beside_updates(stage, "list/updates", PAGES, &objects, pace).await?;
-    beside_updates(stage, "stream/updates", Listing::Stream, &objects, pace).await?;
+    beside_updates(stage, "list/updates", PAGES, &objects, phase).await?;
+    beside_updates(stage, "stream/updates", Listing::Stream, &objects, phase).await?;
     // Last: what an allocator has kept of one row hides the memory of the next.
     if stage.wants("range/10000") {
         stage.measure("range/10000", listing(&link, phase, LONG_PAGES, pods)).await?;
     }
-    beside_updates(stage, "range/updates", LONG_PAGES, &objects, pace).await
+    beside_updates(stage, "range/updates", LONG_PAGES, &objects, phase).await
 }
 
 /// All pods in one answer.
@@ -114,21 +113,25 @@ async fn read_once(stage: &Stage<'_>) -> Result<u64, Error> {
     tokio::time::timeout(stage.scale.row_time_max, objects_of(&stage.link, 0, PAGES)).await.unwrap_or(Ok(0))
 }
 
-/// Measures lists while the pods are updated at this pace, if the row is wanted.
-async fn beside_updates(
+fn update_pace(time: Duration) -> Pace {
+    Pace { clients: UPDATE_CLIENTS, time, rate: Some(UPDATES_PER_SEC) }
+}
+
+/// Measures lists that begin within `phase` while the pods are updated, if the row is wanted.
+pub(super) async fn beside_updates(
     stage: &mut Stage<'_>,
     row: &str,
     how: Listing,
     objects: &Rc<Objects>,
-    pace: Pace,
+    phase: Duration,
 ) -> Result<(), Error> {
     if !stage.wants(row) {
         return Ok(());
     }
     // The last list may end long after the phase.
     let (due, time) = (Rc::<Cell<Option<u64>>>::default(), stage.scale.scenario_time_max);
-    let updates = updating_until(stage, objects, Pace { time, ..pace }, due.clone());
-    let lists = listing_apart(stage.running.endpoints.clone(), pace.time, how, stage.scale.pods);
+    let updates = updating_until(stage, objects, update_pace(time), due.clone());
+    let lists = listing_apart(stage.running.endpoints.clone(), phase, how, stage.scale.pods);
     let (rate, p99_us) = (Cell::new(0.0), Cell::new(0));
     let both = async {
         let (began, before) = (SystemClock.now(), objects.updates());

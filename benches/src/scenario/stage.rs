@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::time::Duration;
 
 use base::SystemClock;
 use proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
@@ -210,10 +211,15 @@ impl<'s> Stage<'s> {
         }
     }
 
-    /// Starts the system again on what it has stored, and connects anew. Returns the time to its first answer, in
-    /// seconds.
-    pub(crate) async fn restart(&mut self, kill: bool) -> Result<std::time::Duration, Error> {
-        let took = self.running.restart(kill).await?;
+    /// Ends the system, and starts it again: see [`Stage::start`].
+    pub(crate) async fn restart(&mut self, kill: bool) -> Result<Duration, Error> {
+        self.running.end_servers(kill).await?;
+        self.start().await
+    }
+
+    /// Starts the system on what it has stored, and connects anew. Returns the time to its first answer.
+    pub(crate) async fn start(&mut self) -> Result<Duration, Error> {
+        let took = self.running.start().await?;
         self.link = Rc::new(Link::open(&self.running.endpoints, self.connections).await?);
         Ok(took)
     }

@@ -6,12 +6,15 @@ use hdrhistogram::Histogram;
 use proto::etcdserverpb::{DefragmentRequest, DefragmentResponse, RangeRequest, RangeResponse};
 
 use super::Stage;
+use super::cold::reboot;
 use super::history::compact;
-use super::objects::{Objects, create_each};
+use super::objects::{Objects, create_each, fill};
 use crate::connection::Error;
 use crate::drive::Driven;
 use crate::requests::PODS;
 use crate::system::System;
+
+pub(super) const REBOOT_ROW: &str = "reboot/start";
 
 /// After it was killed right behind its last write, and after it was asked to stop. The operation is the start, to the first answer.
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
@@ -42,6 +45,19 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     stage.extra("start/clean", "disk MiB, given back", stage.running.disk_bytes().map_or(0.0, mib));
     let live_bytes = keys * u64::try_from(PODS.key(0).len() + value_bytes)?;
     stage.extra("start/clean", "keys and values MiB", mib(live_bytes));
+    Ok(())
+}
+
+/// The start after a [`reboot`].
+pub(super) async fn after_reboot(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
+    if !stage.running.can_restart() {
+        stage.note(REBOOT_ROW, "it cannot be restarted");
+        return Ok(());
+    }
+    fill(stage, PODS, stage.scale.start_keys, value_bytes).await?;
+    let took = reboot(stage).await?;
+    stage.keep(REBOOT_ROW, started(took)?).await?;
+    stage.extra(REBOOT_ROW, "start s", took.as_secs_f64());
     Ok(())
 }
 
