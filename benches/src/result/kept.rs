@@ -253,6 +253,29 @@ impl Results {
         self.pair(row, |it| Some(it.seconds), |seconds| format!("{seconds:.1} s"))
     }
 
+    /// On a slow disk.
+    fn for_volume(&self) -> String {
+        let seconds = |seconds| format!("{seconds:.1} s");
+        let rates = [
+            ("create/512b-1c", "creates a second, one client"),
+            ("create/512b-300c", "300 clients"),
+            ("update/2k-300c", "updates of 2 KiB a second"),
+        ];
+        let start = ("reboot/stream", "**after a reboot**: the start with 150,000 pods");
+        let beside = ("reboot/stream", "p99 of 2,000 updates a second beside that stream, ms");
+        let took = |row| self.pair(row, |it| Some(it.seconds), seconds);
+        let cold = [
+            self.pair(start, |it| it.extra.get("start s").copied(), seconds),
+            took(("reboot/range", "then all of them in pages of 10,000")),
+            took(("reboot/stream", "or as a stream")),
+            self.pair(beside, |it| it.extra.get("their p99 ms").copied(), grouped),
+            took(("reboot/get-300c", "or one by one, by 300 clients")),
+            took(("reboot/start", "the start with 1,000,000 keys, one round")),
+        ];
+        let rates = rates.map(|row| self.pair(row, |it| Some(it.throughput()), grouped));
+        markdown(&PAIR.map(String::from), rates.into_iter().chain(cold))
+    }
+
     fn for_readme(&self) -> String {
         let rates = IN_README.map(|row| self.pair(row, |it| Some(it.throughput()), grouped));
         markdown(&PAIR.map(String::from), rates.into_iter().chain([self.start()]))
@@ -315,6 +338,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("sizes", run.by_size()),
         ("kubebrain", run.beside_kubebrain()),
         ("stalls", run.stalls()),
+        ("volume", kept("volume").for_volume()),
         ("below", run.below()),
         ("every", kept("every").of_every_store()),
         ("expiry", kept("expiry").of_every_store()),

@@ -13,6 +13,7 @@ use crate::error::OpenError;
 use crate::fs::{Fs, RealFs};
 use crate::log::{Log, LogParts};
 use crate::queue::{Commit, Request, batch_bytes};
+use crate::read::Reach;
 use crate::recover::{lock, recover};
 use crate::shared::{Shared, Stats};
 use crate::snapshot::{self, EmbeddedSnapshot};
@@ -157,7 +158,7 @@ impl Engine for EmbeddedEngine {
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        snapshot::get_many(&self.shared, keys, None).await
+        snapshot::get_many(&self.shared, keys, None, Reach::Around).await
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {

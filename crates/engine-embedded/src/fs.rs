@@ -8,6 +8,7 @@ mod real;
 pub(crate) mod sim;
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -70,8 +71,13 @@ pub(crate) trait File: Send + Sync + 'static {
         self.read_exact_at(buffer, offset).is_ok()
     }
 
-    /// Has the disk begin to read these bytes.
-    fn will_read(&self, _len: usize, _offset: u64) {}
+    /// Whether [`File::read_cached_at`] can tell, as far as is known.
+    fn tells_of_waiting(&self) -> bool {
+        false
+    }
+
+    /// Has the disk begin to read these bytes, as far as the file has them.
+    fn will_read(&self, _bytes: Range<u64>) {}
 
     /// Writes all of `bytes` at `offset`, or fails with any part of it written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;

@@ -411,6 +411,8 @@ impl HintReader {
             return Err(BadHint);
         }
         self.at = start + len as u64;
+        // The system reads nothing ahead for a file that was just opened, and the merge would wait twice for each block.
+        file.will_read(self.at..self.at + 2 * BLOCK_BYTES as u64);
         self.block_at = 0;
         Ok(())
     }

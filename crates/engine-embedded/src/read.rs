@@ -1,6 +1,12 @@
 //! Reads records by position and checks each: its checksum, and that it is the record that was asked for.
 
+mod disk;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -11,11 +17,15 @@ use crate::format::{Record, RecordKind, record_len, segment_name};
 use crate::fs::{File, Fs, is_unreadable};
 use crate::index::Entry;
 use crate::state::State;
+pub(crate) use disk::Disk;
+use disk::{Asked, Asking};
 
 /// Records that lie this close together in a file are read at once: a read of its own costs more than the bytes.
 const GAP_MAX: u64 = 2048;
 /// Bytes that are read at once, unless one record alone has more.
 const READ_MAX: u64 = 256 << 10;
+/// Who wants so many records at once, as a list does, will soon want those around them.
+const LIST_RECORDS_MIN: usize = 8;
 
 /// The files that entries point into, taken under the lock so that they stay readable afterwards.
 #[derive(Default)]
@@ -28,6 +38,15 @@ pub(crate) enum Memory {
     Shared,
     /// Nothing.
     Own,
+}
+
+/// What the disk may be asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// The records alone.
+    Exact,
+    /// Also what lies around them, where they are many.
+    Around,
 }
 
 /// A value that is wanted: whose, where, and the place in the answer.
@@ -72,24 +91,32 @@ impl Files {
         Ok(done)
     }
 
-    /// As [`Files::read_cached`], all of them. Blocks.
+    /// As [`Files::read_cached`], all of them, and in any order. Blocks.
     pub(crate) fn read(
         &self,
         fs: &dyn Fs,
+        disk: &Disk,
         wanted: &[Wanted],
-        memory: Memory,
+        (memory, reach): (Memory, Reach),
         mut put: impl FnMut(usize, Bytes),
     ) -> Result<(), ReadError> {
-        // A disk does many reads in little more time than one.
-        for run in runs(wanted).skip(1) {
-            self.of(fs, &run)?.will_read(run.len, run.start);
-        }
-        for run in runs(wanted) {
-            let read =
-                self.of(fs, &run)?.read_at(run.len, run.start).map_err(|error| run.failure(fs, &error))?;
+        let is_list = reach == Reach::Around && wanted.len() >= LIST_RECORDS_MIN;
+        let mut asking = Asking::new(disk, is_list);
+        // A disk does several reads in little more time than one.
+        let (mut unasked, mut awaited) = (runs(wanted), VecDeque::new());
+        loop {
+            while awaited.len() < disk.share()
+                && let Some(run) = unasked.next()
+            {
+                match asking.ask(self.of(fs, &run)?, run.segment, run.bytes()) {
+                    Asked::InMemory(read) => run.hand_out(fs, &read.into(), memory, &mut put)?,
+                    Asked::UnderWay(reading) => awaited.push_back((run, reading)),
+                }
+            }
+            let Some((run, reading)) = awaited.pop_front() else { return Ok(()) };
+            let read = reading.wait().map_err(|error| run.failure(fs, &error))?;
             run.hand_out(fs, &read.into(), memory, &mut put)?;
         }
-        Ok(())
     }
 
     fn of(&self, fs: &dyn Fs, run: &Run<'_>) -> Result<&dyn File, ReadError> {
@@ -128,6 +155,10 @@ fn runs(mut rest: &[Wanted]) -> impl Iterator<Item = Run<'_>> {
 }
 
 impl Run<'_> {
+    fn bytes(&self) -> Range<u64> {
+        self.start..self.start + self.len as u64
+    }
+
     /// Whether its values may be parts of what was read: where that is allowed, and no more lies between the records than in them.
     fn may_share(&self, memory: Memory) -> bool {
         memory == Memory::Shared && self.wanted.iter().map(len).sum::<u64>() >= self.len as u64 / 2
@@ -157,7 +188,7 @@ impl Run<'_> {
     }
 
     fn failure(&self, fs: &dyn Fs, error: &io::Error) -> ReadError {
-        let (path, start, end) = (self.path(fs), self.start, self.start + self.len as u64);
+        let (path, Range { start, end }) = (self.path(fs), self.bytes());
         match error.kind() {
             io::ErrorKind::UnexpectedEof => ReadError::Corrupt(format!("{path} ends before offset {end}")),
             _ if is_unreadable(error) => {

@@ -5,29 +5,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Semaphore;
 use tracing::info;
 
 use crate::config::Config;
 use crate::fs::Fs;
 use crate::log::Spare;
 use crate::queue::Queue;
+use crate::read::Disk;
 use crate::reserve::set_aside;
 use crate::state::State;
 use crate::upkeep::Signals;
 
 /// Versions that are forgotten under one hold of the lock.
 pub(crate) const FORGET_STEP: usize = 256;
-/// Reads that wait for the disk at a time, each with a thread: about what a solid-state disk works on at once.
-const DISK_READS_MAX: usize = 32;
 
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) fs: Arc<dyn Fs>,
     pub(crate) state: RwLock<State>,
     pub(crate) queue: Queue,
-    /// One permit for each read that may wait for the disk.
-    pub(crate) disk_reads: Arc<Semaphore>,
+    pub(crate) disk: Arc<Disk>,
     /// Work for the upkeep thread.
     pub(crate) signals: Signals,
     /// A file that is ready to become the next segment.
@@ -88,7 +85,7 @@ impl Shared {
     pub(crate) fn new(config: Config, fs: Arc<dyn Fs>, state: State, reserve: u64) -> Shared {
         Shared {
             queue: Queue::new(config.queue_bytes_max),
-            disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)),
+            disk: Arc::new(Disk::new(config.clock.clone())),
             fs,
             state: RwLock::new(state),
             signals: Signals::default(),

@@ -8,7 +8,7 @@ use engine::{ReadError, Scan, ScanPage, Snapshot};
 use tokio::sync::Semaphore;
 
 use crate::queue::Request;
-use crate::read::{Files, Memory, Wanted, in_order};
+use crate::read::{Files, Memory, Reach, Wanted, in_order};
 use crate::shared::{FORGET_STEP, Shared};
 use crate::state::Found;
 
@@ -24,6 +24,7 @@ const DIRECT_TIME_MAX: Duration = Duration::from_millis(2);
 pub(crate) struct EmbeddedSnapshot {
     shared: Arc<Shared>,
     at: u64,
+    reach: Reach,
 }
 
 impl EmbeddedSnapshot {
@@ -34,7 +35,7 @@ impl EmbeddedSnapshot {
         }
         let at = state.open_snapshot();
         drop(state);
-        Ok(EmbeddedSnapshot { shared: shared.clone(), at })
+        Ok(EmbeddedSnapshot { shared: shared.clone(), at, reach: Reach::Around })
     }
 }
 
@@ -43,11 +44,12 @@ pub(crate) async fn get_many(
     shared: &Arc<Shared>,
     keys: &[Bytes],
     at: Option<u64>,
+    reach: Reach,
 ) -> Result<Vec<Option<Bytes>>, ReadError> {
     let (files, wanted) = look_up(shared, keys, at)?;
     let put = |slots: &mut Vec<Option<Bytes>>, slot: usize, value| slots[slot] = Some(value);
     let memory = if at.is_none() { Memory::Shared } else { Memory::Own };
-    read(shared, (files, wanted), memory, vec![None; keys.len()], put).await
+    read(shared, (files, wanted), (memory, reach), vec![None; keys.len()], put).await
 }
 
 /// Looks up keys, a bounded number under each hold of the lock.
@@ -76,7 +78,7 @@ fn look_up(shared: &Shared, keys: &[Bytes], at: Option<u64>) -> Result<(Files, V
 async fn read<T: Send + 'static>(
     shared: &Arc<Shared>,
     (files, wanted): (Files, Vec<Wanted>),
-    memory: Memory,
+    (memory, reach): (Memory, Reach),
     mut slots: T,
     put: fn(&mut T, usize, Bytes),
 ) -> Result<T, ReadError> {
@@ -98,13 +100,15 @@ async fn read<T: Send + 'static>(
         tokio::task::yield_now().await;
         give_way();
     }
-    let fs = shared.fs.clone();
+    let (fs, disk) = (shared.fs.clone(), shared.disk.clone());
     let rest = move || {
         files
-            .read(fs.as_ref(), &wanted[done..], memory, |slot, value| put(&mut slots, slot, value))
+            .read(fs.as_ref(), &disk, &wanted[done..], (memory, reach), |slot, value| {
+                put(&mut slots, slot, value)
+            })
             .map(|()| slots)
     };
-    in_turn(shared.disk_reads.clone(), rest).await
+    in_turn(shared.disk.turns.clone(), rest).await
 }
 
 /// Reads on a thread for blocking work, with one of `turns`, also while the caller is not polled.
@@ -160,11 +164,11 @@ impl Snapshot for EmbeddedSnapshot {
     async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         let key = Bytes::copy_from_slice(key);
         let found = look_up(&self.shared, std::slice::from_ref(&key), Some(self.at))?;
-        read(&self.shared, found, Memory::Own, None, |slot, _, value| *slot = Some(value)).await
+        read(&self.shared, found, (Memory::Own, self.reach), None, |slot, _, value| *slot = Some(value)).await
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        get_many(&self.shared, keys, Some(self.at)).await
+        get_many(&self.shared, keys, Some(self.at), self.reach).await
     }
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
@@ -202,6 +206,10 @@ impl Snapshot for EmbeddedSnapshot {
             span = step.rest;
         }
         self.fill(page).await
+    }
+
+    fn forgo_read_around(&mut self) {
+        self.reach = Reach::Exact;
     }
 }
 
@@ -259,7 +267,7 @@ impl EmbeddedSnapshot {
             .map(|(slot, Found { key, entry })| Wanted { key, entry, slot })
             .collect();
         let put = |records: &mut Vec<(Bytes, Bytes)>, slot: usize, value| records[slot].1 = value;
-        let records = read(&self.shared, (files, wanted), Memory::Own, records, put).await?;
+        let records = read(&self.shared, (files, wanted), (Memory::Own, self.reach), records, put).await?;
         Ok(ScanPage { records, next })
     }
 }

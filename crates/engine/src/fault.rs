@@ -316,4 +316,8 @@ impl Snapshot for FaultSnapshot {
         self.shared.meet_read_fault().await?;
         self.inner.scan(scan).await
     }
+
+    fn forgo_read_around(&mut self) {
+        self.inner.forgo_read_around();
+    }
 }

@@ -135,6 +135,9 @@ pub trait Snapshot: Send + Sync {
         let scan = Scan { span, direction, records_max: 1, bytes_max: usize::MAX, values };
         Ok(self.scan(&scan).await?.records.pop())
     }
+
+    /// Advice: the caller paces itself by the bytes that it gets, so nothing is to be read that it has not asked for.
+    fn forgo_read_around(&mut self) {}
 }
 
 /// A place in an engine's files, which the engine has given; the default is their beginning.

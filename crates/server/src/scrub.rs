@@ -105,7 +105,8 @@ impl Scrubber {
                 Done { bytes: verified.bytes, ends_pass: false }
             }
             None => {
-                let snapshot = self.engine.snapshot().await?;
+                let mut snapshot = self.engine.snapshot().await?;
+                snapshot.forgo_read_around();
                 let bytes_max = PART_BYTES as u64;
                 let part =
                     self.records.part(snapshot.as_ref(), &self.space, &mut self.told, bytes_max).await?;

@@ -1,10 +1,10 @@
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::real::{LOCK_NAME, holder, names};
+use super::real::{LOCK_NAME, RealFile, holder, names};
 use super::{File, Fs, LockError};
 
 /// A directory of the machine's file system that is read and never changed, also where it could be.
@@ -31,7 +31,7 @@ impl Fs for FrozenFs {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(FrozenFile(fs::File::open(self.dir.join(name))?)))
+        Ok(Arc::new(FrozenFile(RealFile::new(fs::File::open(self.dir.join(name))?))))
     }
 
     fn rename(&self, _: &str, _: &str) -> io::Result<()> {
@@ -66,11 +66,23 @@ impl Fs for FrozenFs {
     }
 }
 
-struct FrozenFile(fs::File);
+struct FrozenFile(RealFile);
 
 impl File for FrozenFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.0.read_exact_at(buffer, offset)
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.0.read_cached_at(buffer, offset)
+    }
+
+    fn tells_of_waiting(&self) -> bool {
+        self.0.tells_of_waiting()
+    }
+
+    fn will_read(&self, bytes: Range<u64>) {
+        self.0.will_read(bytes);
     }
 
     fn write_all_at(&self, _: &[u8], _: u64) -> io::Result<()> {
@@ -94,6 +106,6 @@ impl File for FrozenFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        self.0.len()
     }
 }

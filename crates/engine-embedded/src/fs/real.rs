@@ -1,6 +1,7 @@
 use std::fs;
 use std::io::{self, IoSliceMut};
 use std::num::NonZero;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -102,7 +103,7 @@ pub(super) fn holder(lock: &Path) -> Option<u32> {
     fs::read_to_string(lock).ok().and_then(|text| text.trim().parse().ok())
 }
 
-struct RealFile {
+pub(super) struct RealFile {
     file: fs::File,
     /// Whether its file system says when a read would wait. Not all do.
     tells_of_waiting: AtomicBool,
@@ -116,7 +117,7 @@ const BLOCK_BYTES: u64 = 512;
 const GIVE_BACK_STEP_BYTES: u64 = 1 << 20;
 
 impl RealFile {
-    fn new(file: fs::File) -> RealFile {
+    pub(super) fn new(file: fs::File) -> RealFile {
         RealFile { file, tells_of_waiting: AtomicBool::new(true) }
     }
 
@@ -132,7 +133,7 @@ impl File for RealFile {
     }
 
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
-        if self.tells_of_waiting.load(Ordering::Relaxed) {
+        if self.tells_of_waiting() {
             match preadv2(&self.file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) {
                 Ok(read) => return read == buffer.len(),
                 Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
@@ -144,9 +145,13 @@ impl File for RealFile {
         self.read_exact_at(buffer, offset).is_ok()
     }
 
-    fn will_read(&self, len: usize, offset: u64) {
+    fn tells_of_waiting(&self) -> bool {
+        self.tells_of_waiting.load(Ordering::Relaxed)
+    }
+
+    fn will_read(&self, bytes: Range<u64>) {
         // Only advice: the read tells what is wrong.
-        let _ = fadvise(&self.file, offset, NonZero::new(len as u64), Advice::WillNeed);
+        let _ = fadvise(&self.file, bytes.start, NonZero::new(bytes.end - bytes.start), Advice::WillNeed);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

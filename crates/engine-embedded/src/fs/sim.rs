@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,6 +59,8 @@ struct Disk {
     faults: Faults,
     /// How many files were given back.
     given_back: u64,
+    /// The bytes that the disk was told to begin to read.
+    announced: u64,
     /// Each open file has a reference.
     open: Arc<()>,
     /// The most that were open at a time.
@@ -130,6 +133,11 @@ impl SimFs {
 
     pub(crate) fn taken(&self) -> usize {
         self.disk.lock().taken()
+    }
+
+    /// Since the last call.
+    pub(crate) fn take_announced(&self) -> u64 {
+        std::mem::take(&mut self.disk.lock().announced)
     }
 
     pub(crate) fn given_back(&self) -> u64 {
@@ -392,6 +400,10 @@ impl File for SimFile {
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
         let is_cached = self.fs.disk.lock().faults.uncached.is_none_or(|(from, _)| offset <= from);
         is_cached && self.read_exact_at(buffer, offset).is_ok()
+    }
+
+    fn will_read(&self, bytes: Range<u64>) {
+        self.fs.disk.lock().announced += bytes.end - bytes.start;
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -4,6 +4,7 @@ mod changes;
 mod copy;
 mod failure;
 mod file;
+mod paced;
 mod previous;
 mod written_again;
 
@@ -151,6 +152,6 @@ async fn finish(
     copied.map_err(|failure| failure.left(&target))?;
     let Begun { head, writer, .. } = begun;
     let (out, totals) = writer.finish().map_err(|error| target.write_failure(error).left(&target))?;
-    target.keep(out)?;
+    target.keep(out.file)?;
     Ok((target.file().to_owned(), head, totals))
 }

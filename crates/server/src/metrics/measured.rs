@@ -270,6 +270,10 @@ impl Snapshot for MeasuredSnapshot {
         let MeasuredSnapshot { snapshot, metrics, clock } = self;
         timed((metrics, clock.as_ref()), &metrics.scan_secs, snapshot.scan(scan)).await
     }
+
+    fn forgo_read_around(&mut self) {
+        self.snapshot.forgo_read_around();
+    }
 }
 
 impl Drop for MeasuredSnapshot {

@@ -10,6 +10,7 @@ use backup::{Head, ReadError, Reader, Since, Totals, WriteError, Writer};
 use proto::mvccpb::KeyValue;
 
 use super::failure::BackupFailure;
+use super::paced::Paced;
 use super::written_again::WrittenAgain;
 use crate::commands::new_file::NewFile;
 
@@ -24,7 +25,7 @@ pub(super) struct Target {
 /// A backup that is under way.
 pub(super) struct Begun {
     pub(super) head: Head,
-    pub(super) writer: Writer<File>,
+    pub(super) writer: Writer<Paced>,
     pub(super) keys: u64,
 }
 
@@ -101,7 +102,7 @@ impl Target {
         self.revision.set(head.revision);
         let file = self.hold(self.file.create()?)?;
         let write = || {
-            let mut writer = Writer::begin(file, &head)?;
+            let mut writer = Writer::begin(Paced::new(file), &head)?;
             for (lease, ttl_secs) in leases {
                 writer.lease(*lease, *ttl_secs)?;
             }
@@ -115,10 +116,10 @@ impl Target {
     /// Goes on with what is there, if it was begun in the same way: its whole blocks are checked, and what is behind them is cut
     /// off.
     pub(super) fn resume(&self, since: Option<Since>) -> Result<Resumed, BackupFailure> {
-        let mut file = self.hold(self.file.reopen()?)?;
+        let mut paced = Paced::new(self.hold(self.file.reopen()?)?);
         // What is there is durable in the end, also where an fsync has failed before.
-        let mut reader =
-            Reader::open(BufReader::new(WrittenAgain(&file))).map_err(|error| self.not_resumed(error))?;
+        let mut reader = Reader::open(BufReader::new(WrittenAgain(&mut paced)))
+            .map_err(|error| self.not_resumed(error))?;
         let begun = reader.head().since.as_ref();
         if begun.map(|begun| begun.revision) != since.map(|since| since.revision) {
             let begun = begun.map(|begun| format!("with --since {}", begun.file));
@@ -138,16 +139,18 @@ impl Target {
         self.revision.set(head.revision);
         drop(reader);
         if is_whole {
-            return Ok(Resumed::Whole(file, head, left.totals));
+            return Ok(Resumed::Whole(paced.file, head, left.totals));
         }
         if left.last_key.is_empty() {
             let reason = "it broke off before the first keys".to_owned();
             return Err(BackupFailure::Resume { partial: self.partial(), reason });
         }
-        file.set_len(left.len)
-            .and_then(|()| file.seek(SeekFrom::Start(left.len)))
+        paced
+            .file
+            .set_len(left.len)
+            .and_then(|()| paced.seek(SeekFrom::Start(left.len)))
             .map_err(|e| self.failure(e))?;
-        let writer = Writer::resume(file, &head, &left);
+        let writer = Writer::resume(paced, &head, &left);
         Ok(Resumed::Part(Begun { head, writer, keys: left.totals.keys }))
     }
 
