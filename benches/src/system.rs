@@ -322,7 +322,7 @@ impl Running {
         &self.dir
     }
 
-    /// Whether [`Running::restart`] can be used.
+    /// Whether its servers can be ended, and started again.
     pub(crate) fn can_restart(&self) -> bool {
         self.system.is_store() && !matches!(self.system, System::Peer { .. })
     }
