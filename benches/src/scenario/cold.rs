@@ -25,8 +25,7 @@ const ONE_LIST: Duration = Duration::from_millis(100);
 
 /// Each row reads every object once.
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
-    if !stage.running.can_restart() {
-        ROWS.into_iter().for_each(|row| stage.note(row, "it cannot be restarted"));
+    if !stage.can_restart_for(&ROWS) {
         return Ok(());
     }
     let keys = stage.scale.cold_keys;
@@ -52,8 +51,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
 
 /// Each row reads every pod once after a [`reboot`], the lists beside updates.
 pub(super) async fn after_reboot(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
-    if !stage.running.can_restart() {
-        REBOOT_ROWS.into_iter().for_each(|row| stage.note(row, "it cannot be restarted"));
+    if !stage.can_restart_for(&REBOOT_ROWS) {
         return Ok(());
     }
     let objects = fill(stage, PODS, stage.scale.pods, value_bytes).await?;

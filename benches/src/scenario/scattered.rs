@@ -20,8 +20,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     if !stage.running.system.is_store() {
         return Ok(());
     }
-    if !stage.running.can_restart() {
-        ROWS.iter().for_each(|row| stage.note(row, "it cannot be restarted"));
+    if !stage.can_restart_for(&ROWS) {
         return Ok(());
     }
     let count = stage.scale.cold_keys / 4;

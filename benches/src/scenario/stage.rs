@@ -211,6 +211,15 @@ impl<'s> Stage<'s> {
         }
     }
 
+    /// Whether the system can be restarted. If not, that is noted as why these rows are not there.
+    pub(crate) fn can_restart_for(&mut self, rows: &[&str]) -> bool {
+        let can = self.running.can_restart();
+        if !can {
+            rows.iter().for_each(|row| self.note(row, "it cannot be restarted"));
+        }
+        can
+    }
+
     /// Ends the system, and starts it again: see [`Stage::start`].
     pub(crate) async fn restart(&mut self, kill: bool) -> Result<Duration, Error> {
         self.running.end_servers(kill).await?;

@@ -19,8 +19,7 @@ pub(super) const REBOOT_ROW: &str = "reboot/start";
 /// After it was killed right behind its last write, and after it was asked to stop. The operation is the start, to the first answer.
 pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     let keys = stage.scale.start_keys;
-    if !stage.running.can_restart() {
-        ["start/clean", "start/killed"].into_iter().for_each(|row| stage.note(row, "it cannot be restarted"));
+    if !stage.can_restart_for(&["start/clean", "start/killed"]) {
         return Ok(());
     }
     // One by one: etcd keeps its last 5,000 transactions in memory, and does them again after a kill, however large they are.
@@ -50,8 +49,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
 
 /// The start after a [`reboot`].
 pub(super) async fn after_reboot(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
-    if !stage.running.can_restart() {
-        stage.note(REBOOT_ROW, "it cannot be restarted");
+    if !stage.can_restart_for(&[REBOOT_ROW]) {
         return Ok(());
     }
     fill(stage, PODS, stage.scale.start_keys, value_bytes).await?;

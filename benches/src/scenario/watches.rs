@@ -234,9 +234,7 @@ pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> 
     updating(stage, &objects, Pace::full(100, stage.scale.phase)).await?;
     let [running, restarted] = PAST_ROWS;
     catch_up(stage, running, from, &objects).await?;
-    if !stage.running.can_restart() {
-        stage.note(restarted, "it cannot be restarted");
-    } else if stage.wants(restarted) {
+    if stage.can_restart_for(&[restarted]) && stage.wants(restarted) {
         stage.restart(false).await?;
         catch_up(stage, restarted, from, &objects).await?;
     }
