@@ -135,8 +135,8 @@ pub enum OpenFailure {
         /// The one that is there.
         found: Option<u64>,
     },
-    /// Others keep taking its partitions over.
-    #[error("another process keeps taking over partition {0}: does a second orlop use this store?")]
+    /// Another one has taken a partition over, or keeps doing so.
+    #[error("another process has taken over partition {0}: in a fleet, another server has come to lead")]
     Contended(u32),
     /// What this process has missed was compacted: its state has to be loaded anew.
     #[error(
