@@ -1,5 +1,5 @@
 //! What every other crate takes from the world outside: time, randomness, tasks and the signal to stop; how tasks
-//! that have something for one connection share a system call; and how lists give memory back.
+//! that have something for one connection share a system call; how bytes take turns; and how lists give memory back.
 //!
 //! This is the only crate that may read a clock, draw random numbers or spawn a task, so that a simulation can
 //! put its own in their place. It must never depend on another crate of the project.
@@ -15,6 +15,7 @@ mod random;
 mod room;
 mod tasks;
 mod trace;
+mod window;
 
 pub use clock::{Clock, ManualClock, SystemClock, before, time_of_day};
 pub use give_way::give_way;
@@ -31,3 +32,4 @@ pub use random::{Random, SeededRandom, SystemRandom};
 pub use room::{fit, fit_if_sparse, make_room};
 pub use tasks::{BeginOnDrop, Cancelled, Failure, Shutdown, Spawn, Supervisor, TaskKind, TaskOutcome};
 pub use trace::{TRACE, step, traced};
+pub use window::{Turn, Window};

@@ -12,7 +12,7 @@ use crate::error::{Refusal, is_about_locks, is_disk_full, is_entry_too_large, re
 use crate::limits::{COMMIT_TIME_MAX, SETTLE_TIME_MAX};
 use crate::retry::Tries;
 use crate::shared::Shared;
-use crate::transaction::{Mutations, Transaction};
+use crate::transaction::{Lane, Mutations, Transaction};
 
 /// What became of one transaction.
 #[derive(Debug)]
@@ -198,7 +198,7 @@ impl Shared {
             return None;
         }
         keys.sort_unstable();
-        let found = self.read_keys(&self.timestamp().await.ok()?, &keys).await.ok()?;
+        let found = self.read_keys(&self.timestamp().await.ok()?, &keys, Lane::Normal).await.ok()?;
         found.into_iter().next().map(|(key, _)| Outcome::Taken(key))
     }
 

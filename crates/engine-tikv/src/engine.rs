@@ -18,6 +18,7 @@ use crate::pd::Pd;
 use crate::shared::{Shared, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
 use crate::standstill::{OnStandstill, Watch};
+use crate::transaction::Lane;
 
 /// The engine on a TiKV cluster. Cheap to share; several may use a cluster at the same time, in one process or many.
 ///
@@ -126,10 +127,16 @@ impl Engine for TikvEngine {
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.check_open()?;
-        let (shared, keys) = (self.shared.clone(), keys.to_vec());
+        self.shared.readers.carry_out(get_unchanging(self.shared.clone(), keys.to_vec(), Lane::Normal)).await
+    }
+
+    async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+        self.check_open()?;
+        let (shared, size) = (self.shared.clone(), (keys.len(), bytes));
+        let read = get_unchanging(shared.clone(), keys.to_vec(), Lane::Bulk);
         self.shared
             .readers
-            .carry_out(async move { TikvSnapshot::present(shared).await?.get_unchanging(&keys).await })
+            .carry_out(async move { shared.bulk.run(&*shared.config.clock, size, read).await })
             .await
     }
 
@@ -205,6 +212,14 @@ impl Engine for TikvEngine {
         self.shared.close();
         self.shared.transactions.finish().await;
     }
+}
+
+async fn get_unchanging(
+    shared: Arc<Shared>,
+    keys: Vec<Bytes>,
+    lane: Lane,
+) -> Result<Vec<Option<Bytes>>, ReadError> {
+    TikvSnapshot::present(shared).await?.get_unchanging(&keys, lane).await
 }
 
 fn size(write: &Write) -> usize {

@@ -17,6 +17,7 @@
 //!
 //! Its tests need a TiKV cluster, and are behind the feature `cluster-tests`: `cargo xtask test --only unit`.
 
+mod bulk;
 mod client;
 mod commit;
 mod config;

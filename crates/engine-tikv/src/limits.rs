@@ -55,7 +55,7 @@ pub(crate) const SMALL_READ_KEYS_MAX: usize = 16;
 pub(crate) const KEPT_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Messages of one transaction that are under way.
 pub(crate) const MESSAGES_AT_ONCE_MAX: usize = 16;
-/// Streams of commands to a store, idle ones too. It takes 1,024 on a connection (server.grpc-concurrent-stream).
+/// Streams of commands on a connection with a store, idle ones too. It takes 1,024 on a connection (server.grpc-concurrent-stream).
 pub(crate) const STORE_STREAMS_MAX: usize = 512;
 /// Those for reads that stay open when they are idle.
 pub(crate) const IDLE_READ_STREAMS_MAX: usize = 16;
@@ -92,6 +92,16 @@ pub(crate) const PORTION_RECORDS_MIN: usize = 4;
 /// How many regions, or portions of keys, one read asks at the same time. What it holds beside its answer is about so many
 /// times [`PORTION_BYTES`], unless records are far larger than those before.
 pub(crate) const READ_WIDTH_MAX: usize = 4;
+/// The records of a batch with so many bytes go over other connections than heartbeats and small batches.
+pub(crate) const BULK_BATCH_BYTES_MIN: usize = 64 << 10;
+/// A bulk read of up to so much is short, as that of one key is: less than a piece of a stream.
+pub(crate) const SHORT_READ_BYTES_MAX: usize = 256 << 10;
+/// What the short ones that are under way ask for together.
+pub(crate) const SHORT_READS_BYTES_MAX: usize = 4 << 20;
+/// And the others: the 8 MiB that one watch asks for at a time, with their keys. That is 75 ms of a network of 1 Gbit/s.
+pub(crate) const LONG_READS_BYTES_MAX: usize = 9 << 20;
+/// For how long a bulk read counts as under way.
+pub(crate) const BULK_TURN_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Keys that are remembered of what was tried in vain.
 pub(crate) const UNREACHED_KEYS_MAX: usize = 256;
@@ -111,7 +121,7 @@ pub(crate) const SINGLE_ASKS_MAX: usize = 3;
 pub(crate) const BORDERS_MAX: usize = 1 << 16;
 /// Regions whose borders are remembered. They are forgotten all together when there are more.
 pub(crate) const REGIONS_KEPT_MAX: usize = 1 << 14;
-/// Stores that commits keep a connection with, and reads another one. All are closed when there are more: those of removed stores would add up.
+/// Stores that commits keep two connections with, and reads two others. All are closed when there are more: those of removed stores would add up.
 pub(crate) const STORES_KEPT_MAX: usize = 1 << 10;
 /// How long a border is believed. An old one costs time, never a record.
 pub(crate) const REGION_TIME_MAX: Duration = Duration::from_secs(60);

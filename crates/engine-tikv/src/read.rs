@@ -16,7 +16,7 @@ use crate::cursor::alone;
 use crate::error::{is_about_locks, is_too_large, text};
 use crate::limits::READ_TIME_MAX;
 use crate::shared::{Shared, age};
-use crate::transaction::Records;
+use crate::transaction::{Lane, Records};
 use crate::young_locks::read_patiently;
 
 /// How often `tikv-client` sends a request again by itself; some refusals will not change, and reads are tried again
@@ -84,8 +84,13 @@ impl Shared {
     }
 
     /// The records with these keys, which are in order, each once.
-    pub(crate) async fn read_keys(&self, at: &Timestamp, keys: &[Bytes]) -> Result<Records, Failed> {
-        let read = || self.transactions.read(self.client.now(), at, keys);
+    pub(crate) async fn read_keys(
+        &self,
+        at: &Timestamp,
+        keys: &[Bytes],
+        lane: Lane,
+    ) -> Result<Records, Failed> {
+        let read = || self.transactions.read(self.client.now(), at, keys, lane);
         let records = self.again_while_it_helps(|| keys.iter().map(|key| alone(key)).collect(), read).await?;
         self.portion.seen(records.len(), records.iter().map(|(key, value)| key.len() + value.len()).sum());
         Ok(records)

@@ -7,6 +7,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tikv_client::{Error, Timestamp, TimestampExt};
 use tokio::sync::Semaphore;
 
+use crate::bulk::BulkTurns;
 use crate::client::Client;
 use crate::config::Config;
 use crate::error::{busy, is_not_connected, text};
@@ -29,6 +30,7 @@ pub(crate) struct Shared {
     pub(crate) transactions: Transactions,
     pub(crate) prepared: Prepared<BoxFuture<'static, Option<Timestamp>>>,
     pub(crate) readers: Readers,
+    pub(crate) bulk: BulkTurns,
     /// Those that ask PD for the time.
     time: Together<Timestamp>,
     pub(crate) regions: Regions,
@@ -54,6 +56,7 @@ impl Shared {
             pd,
             prepared: Prepared::new(),
             readers: Readers::new(),
+            bulk: BulkTurns::new(),
             time: Together::default(),
             regions: Regions::default(),
             portion: Portion::default(),

@@ -11,7 +11,7 @@ use crate::cursor::Cursor;
 use crate::limits::READ_WIDTH_MAX;
 use crate::read::Failed;
 use crate::shared::Shared;
-use crate::transaction::Records;
+use crate::transaction::{Lane, Records};
 
 /// The records as they were at a timestamp. Holds nothing on the cluster: after half of the time for which old versions
 /// are kept, it fails.
@@ -30,31 +30,35 @@ impl TikvSnapshot {
 
     /// The values of records that never change. One that is found is right however old the snapshot has become, so PD is asked
     /// for the time only when one is missing.
-    pub(crate) async fn get_unchanging(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        let values = self.values_of(keys).await?;
+    pub(crate) async fn get_unchanging(
+        &self,
+        keys: &[Bytes],
+        lane: Lane,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let values = self.values_of(keys, lane).await?;
         if values.iter().any(Option::is_none) {
             self.shared.check_age(&self.at).await?;
         }
         Ok(values)
     }
 
-    async fn values_of(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+    async fn values_of(&self, keys: &[Bytes], lane: Lane) -> Result<Vec<Option<Bytes>>, ReadError> {
         let mut wanted = keys.to_vec();
         wanted.sort();
         wanted.dedup();
-        let found = self.read_portions(&wanted).await?;
+        let found = self.read_portions(&wanted, lane).await?;
         Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
     }
 
     /// The records with these keys, in portions, some of them at the same time.
-    async fn read_portions(&self, keys: &[Bytes]) -> Result<HashMap<Bytes, Bytes>, ReadError> {
+    async fn read_portions(&self, keys: &[Bytes], lane: Lane) -> Result<HashMap<Bytes, Bytes>, ReadError> {
         let mut found = HashMap::with_capacity(keys.len());
         let mut rest = keys;
         while !rest.is_empty() {
             // Asked each time: the records before may have been larger than was expected.
             let portion = self.shared.portion.records(true);
             let (now, later) = rest.split_at(rest.len().min(portion * READ_WIDTH_MAX));
-            let reading = now.chunks(portion).map(|keys| self.read_portion(keys));
+            let reading = now.chunks(portion).map(|keys| self.read_portion(keys, lane));
             found.extend(try_join_all(reading).await?.into_iter().flatten());
             rest = later;
         }
@@ -62,11 +66,11 @@ impl TikvSnapshot {
     }
 
     /// Reads the keys with one request, or with as many as it takes when the answer does not fit.
-    async fn read_portion(&self, keys: &[Bytes]) -> Result<Records, ReadError> {
+    async fn read_portion(&self, keys: &[Bytes], lane: Lane) -> Result<Records, ReadError> {
         let mut pairs = Vec::with_capacity(keys.len());
         let mut waiting = vec![keys];
         while let Some(keys) = waiting.pop() {
-            match self.shared.read_keys(&self.at, keys).await {
+            match self.shared.read_keys(&self.at, keys, lane).await {
                 Ok(found) => pairs.extend(found),
                 Err(Failed::TooLarge(_)) if keys.len() > 1 => {
                     let fewer =
@@ -99,7 +103,7 @@ impl Snapshot for TikvSnapshot {
         self.shared
             .readers
             .carry_out(async move {
-                let values = snapshot.values_of(&keys).await?;
+                let values = snapshot.values_of(&keys, Lane::Normal).await?;
                 snapshot.shared.check_age(&snapshot.at).await?;
                 Ok(values)
             })

@@ -8,6 +8,7 @@
 )]
 
 mod answers;
+mod bulk;
 mod bundles;
 mod clock;
 mod cluster;

@@ -31,11 +31,13 @@ use self::messages::{
 };
 use self::parts::{Part, size};
 pub(crate) use self::responses::Records;
+pub(crate) use self::routes::Lane;
 use self::routes::Routes;
 use self::sender::{Sender, Setback};
 use crate::error::text;
 use crate::limits::{
-    COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, SAFE_AGE_MAX, SECONDARIES_TIME_MAX,
+    BULK_BATCH_BYTES_MIN, COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, SAFE_AGE_MAX,
+    SECONDARIES_TIME_MAX,
 };
 use crate::pd::Pd;
 use crate::shared::age;
@@ -111,8 +113,9 @@ impl Transactions {
         client: TransactionClient,
         at: &Timestamp,
         keys: &[Bytes],
+        lane: Lane,
     ) -> Result<Records, Error> {
-        let sender = Sender { routes: self.routes_of_reads.clone(), client, start: at.clone() };
+        let sender = Sender { routes: self.routes_of_reads.clone(), lane, client, start: at.clone() };
         let read = BatchGetRequest { version: at.version(), ..BatchGetRequest::default() };
         sender.carry_out(&read, &Vec::from_iter(keys.iter().map(Mutation::of_key)), Exempt::default()).await
     }
@@ -126,7 +129,7 @@ impl Transactions {
         primary: &Bytes,
     ) -> Transaction {
         Transaction {
-            sender: Sender { routes: self.routes.clone(), client, start },
+            sender: Sender { routes: self.routes.clone(), lane: Lane::Normal, client, start },
             behind: self.behind.clone(),
             primary: primary.clone(),
             mutations,
@@ -171,10 +174,11 @@ impl Transaction {
 
     async fn prewrite(&self) -> Result<(), Error> {
         let Mutations { all, class, .. } = &self.mutations;
+        let bytes = all.iter().map(size).sum();
         let prewrite = PrewriteRequest {
             primary_lock: self.primary.clone(),
             start_version: self.start().version(),
-            lock_ttl: lock_time(all.iter().map(size).sum()).as_millis() as u64,
+            lock_ttl: lock_time(bytes).as_millis() as u64,
             txn_size: all.len() as u64,
             ..PrewriteRequest::default()
         };
@@ -182,7 +186,12 @@ impl Transaction {
             from_flow_control: *class == BatchClass::Urgent,
             from_almost_full: *class != BatchClass::Normal,
         };
-        self.sender.carry_out(&prewrite, all, exempt).await.map(drop)
+        let lane = if bytes >= BULK_BATCH_BYTES_MIN && *class != BatchClass::Urgent {
+            Lane::Bulk
+        } else {
+            Lane::Normal
+        };
+        Sender { lane, ..self.sender.clone() }.carry_out(&prewrite, all, exempt).await.map(drop)
     }
 
     /// The timestamp to commit at, once all keys were locked; unless that took so long that some may not be any more.

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -51,6 +51,7 @@ struct Shared {
     delay: Option<Delay>,
     is_clock_silent: AtomicBool,
     prepared: Mutex<Option<Bytes>>,
+    bulk_bytes: AtomicUsize,
 }
 
 /// A batch whose outcome was reported as unknown and that is yet to be applied.
@@ -79,6 +80,7 @@ impl FaultEngine {
             delay,
             is_clock_silent: AtomicBool::new(false),
             prepared: Mutex::default(),
+            bulk_bytes: AtomicUsize::new(0),
         };
         FaultEngine { inner, shared: Arc::new(shared) }
     }
@@ -113,6 +115,11 @@ impl FaultEngine {
     /// How many faults of each kind calls have met so far.
     pub fn counts(&self) -> FaultCounts {
         self.shared.plan.lock().counts()
+    }
+
+    /// The bytes that [`Engine::get_bulk`] was told of since the last call of this.
+    pub fn take_bulk_bytes(&self) -> usize {
+        self.shared.bulk_bytes.swap(0, Ordering::Relaxed)
     }
 
     /// The key of the last [`Engine::prepare`].
@@ -231,6 +238,11 @@ impl Engine for FaultEngine {
         self.shared.meet_read_fault().await?;
         let inner = self.inner.snapshot().await?;
         Ok(Box::new(FaultSnapshot { inner, shared: Arc::clone(&self.shared) }))
+    }
+
+    async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+        self.shared.bulk_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.get_many(keys).await
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {

@@ -47,6 +47,14 @@ pub trait Engine: Send + Sync + 'static {
         self.snapshot().await?.get_many(keys).await
     }
 
+    /// As [`Engine::get_many`], for what no write waits for and any number of clients may want at once, as lists. The records have about so
+    /// many `bytes`. An engine may have such reads wait for one another, so that they leave room for all else; but for none whose caller
+    /// does not poll it.
+    async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let _ = bytes;
+        self.get_many(keys).await
+    }
+
     /// Applies `batch` atomically and durably.
     ///
     /// Cancel-safety: when the future is dropped, the batch may be applied or not, as after

@@ -16,7 +16,7 @@ mod members;
 pub use asks::{Asks, NotAsked, asks};
 pub use link::{
     CLUSTER_HEADER, Connection, Link, LinkDriver, LinkSettings, Peer, PeerUrl, PeerUrlError, Secure, Stream,
-    Unsent, introduction, link,
+    Unsent, bound_unsent, introduction, link,
 };
 pub use member::{Member, member_id};
 pub use members::{Members, Refused};

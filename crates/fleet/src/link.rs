@@ -26,6 +26,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+pub use dial::bound_unsent;
 use introduction::Met;
 pub use introduction::{CLUSTER_HEADER, introduction};
 pub use url::{PeerUrl, PeerUrlError};

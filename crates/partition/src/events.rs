@@ -20,7 +20,7 @@ use crate::error::ReadFailure;
 use crate::history::event_to_keep;
 use crate::records::{missing_slot, one_slot, partition_map, reclaimed_of};
 use crate::state::Shared;
-use crate::values::Found;
+use crate::values::{Found, ReadClass};
 pub(crate) use log_ends::LogEnds;
 use read_ahead::ChangesPage;
 pub(crate) use read_ahead::ReadAhead;
@@ -61,7 +61,7 @@ impl Shared {
         }
         // Asked before the snapshot is taken, which may hold a batch that is durable but not published yet.
         let published = self.published();
-        self.events_of_log(from..=published, (range, &mut ReadAhead::default())).await
+        self.events_of_log(from..=published, (range, &mut ReadAhead::default()), ReadClass::Bulk).await
     }
 
     /// What the log says of these revisions: the next step's worth, whether it is published here or not. `ahead` is new, or of the
@@ -70,10 +70,11 @@ impl Shared {
         &self,
         revisions: RangeInclusive<Revision>,
         (range, ahead): (&KeyRange, &mut ReadAhead),
+        class: ReadClass,
     ) -> Result<EventsPage, ReadFailure> {
         let from = *revisions.start();
         let snapshot = self.engine.snapshot().await?;
-        let page = self.events_in_log(snapshot.as_ref(), revisions, (range, ahead)).await;
+        let page = self.events_in_log(snapshot.as_ref(), revisions, (range, ahead), class).await;
         // Read last in the same snapshot: what was missing above is then known to be compacted.
         let page = match self.values.compacted_in(snapshot.as_ref()).await? {
             Some(compacted) if from < compacted => return Err(ReadFailure::Compacted(compacted)),
@@ -124,7 +125,7 @@ impl Shared {
     ) -> Result<Vec<Arc<Event>>, ReadFailure> {
         let changes = self.changes_after(from, through).await?;
         let from = changes.first().map_or(Revision::NONE, |change| change.revision);
-        let key_values = self.key_values(&changes, from).await?;
+        let key_values = self.key_values(&changes, from, ReadClass::Normal).await?;
         let events = changes.into_iter().zip(key_values);
         Ok(events
             .map(|(change, read)| Arc::new(event_to_keep(change, Bytes::copy_from_slice(&read))))
@@ -161,6 +162,7 @@ impl Shared {
         snapshot: &dyn Snapshot,
         revisions: RangeInclusive<Revision>,
         (range, ahead): (&KeyRange, &mut ReadAhead),
+        class: ReadClass,
     ) -> Result<EventsPage, ReadFailure> {
         let from = *revisions.start();
         // Not as this process knows them: what is split by now may have been written where it does not look yet.
@@ -184,7 +186,7 @@ impl Shared {
             through = changes.get(cut).map_or(through, |first_left| first_left.revision.previous());
             changes.truncate(cut);
         }
-        let key_values = self.key_values(&changes, from).await?;
+        let key_values = self.key_values(&changes, from, class).await?;
         let events = changes.into_iter().zip(key_values);
         let events = events.map(|(change, key_value)| Arc::new(event_to_keep(change, key_value)));
         Ok(EventsPage { events: events.collect(), through })
@@ -255,7 +257,12 @@ impl Shared {
         Ok((page, next))
     }
 
-    async fn key_values(&self, changes: &[Change], from: Revision) -> Result<Vec<Bytes>, ReadFailure> {
+    async fn key_values(
+        &self,
+        changes: &[Change],
+        from: Revision,
+        class: ReadClass,
+    ) -> Result<Vec<Bytes>, ReadFailure> {
         let found = changes.iter().map(|change| {
             let key = change.key.as_slice();
             match change.kind {
@@ -269,7 +276,7 @@ impl Shared {
                 }
             }
         });
-        let key_values = self.values.load(found.collect(), from).await?;
+        let key_values = self.values.load(found.collect(), from, class).await?;
         // What was read is in the cache now, and the name of a deleted object never comes again to take its place.
         for deletion in changes.iter().filter(|change| matches!(change.kind, ChangeKind::Delete)) {
             self.values.deleted(&self.space.object_key(deletion.key.as_slice(), deletion.revision));

@@ -9,7 +9,7 @@ use model::{RangeFilter, RangeOp, Revision, SortOrder, SortTarget};
 
 use crate::error::ReadFailure;
 use crate::outcome::RangeOutcome;
-use crate::values::{Found, Values};
+use crate::values::{Found, ReadClass, Values};
 
 /// So many versions are sorted while other tasks wait. Five million took 4 s.
 const SORTED_IN_TURN_MAX: usize = 50_000;
@@ -65,6 +65,7 @@ pub(crate) async fn finish(
     mut found: Vec<Found>,
     count: usize,
     (values, at): (&Values, Revision),
+    class: ReadClass,
 ) -> Result<RangeOutcome, ReadFailure> {
     if op.filter != RangeFilter::default() {
         found.retain(|found| op.filter.admits(found.meta.create_revision, found.meta.mod_revision));
@@ -74,7 +75,7 @@ pub(crate) async fn finish(
         order => order,
     };
     if op.target == SortTarget::Value {
-        let key_values = values.load_answer(found, false, at).await?;
+        let key_values = values.load_answer(found, false, at, class).await?;
         let is_long = key_values.len() > SORTED_IN_TURN_MAX;
         return without_holding_up(is_long, || sort_by_value(op, order, key_values, count));
     }
@@ -88,7 +89,7 @@ pub(crate) async fn finish(
         }
         cut(&mut found, op.limit)
     });
-    Ok(RangeOutcome { versions: values.load_answer(found, op.keys_only, at).await?, more, count })
+    Ok(RangeOutcome { versions: values.load_answer(found, op.keys_only, at, class).await?, more, count })
 }
 
 fn sort_by_value(

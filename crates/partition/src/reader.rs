@@ -19,7 +19,7 @@ use crate::outcome::RangeOutcome;
 use crate::pins::Pin;
 use crate::range::{certain_bytes, finish, value_bytes, versions_needed, wants_values};
 use crate::state::{Rest, Shared};
-use crate::values::Found;
+use crate::values::{Found, ReadClass};
 pub use extent::Extent;
 pub(crate) use scanned::KeptScans;
 
@@ -53,7 +53,11 @@ impl Listed<'_> {
 
     /// Reads the answer.
     pub async fn load(self) -> Result<RangeOutcome, ReadFailure> {
-        finish(self.op, self.found, self.count, (&self.view.shared.values, self.view.revision)).await
+        self.load_as(ReadClass::Bulk).await
+    }
+
+    pub(crate) async fn load_as(self, class: ReadClass) -> Result<RangeOutcome, ReadFailure> {
+        finish(self.op, self.found, self.count, (&self.view.shared.values, self.view.revision), class).await
     }
 }
 
@@ -194,7 +198,7 @@ impl View {
 
     /// The second half: the encoded `KeyValue`s of what this view has found.
     pub async fn load_chunk(&self, ChunkKeys(found): ChunkKeys) -> Result<Vec<Bytes>, ReadFailure> {
-        self.shared.values.load(found, self.revision).await
+        self.shared.values.load(found, self.revision, ReadClass::Bulk).await
     }
 
     /// The first keys in `range` with all that is known of them but their values, at most `keys_max`, and what is left of
@@ -347,8 +351,10 @@ impl ChunkKeys {
 
     /// How long their encoded `KeyValue`s are together, about.
     pub fn bytes(&self) -> usize {
-        let unread = |found: &Found| found.object_key.len() + found.len(false);
-        self.0.iter().map(|found| found.key_value.as_ref().map_or_else(|| unread(found), Bytes::len)).sum()
+        self.0
+            .iter()
+            .map(|found| found.key_value.as_ref().map_or_else(|| found.unread_bytes(), Bytes::len))
+            .sum()
     }
 }
 

@@ -16,6 +16,7 @@ use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead};
 use crate::history::event_to_keep;
 use crate::reclaim::{LOG_BYTES_PER_STEP_MAX, SLOTS_PER_LOOK_MAX};
 use crate::state::Shared;
+use crate::values::ReadClass;
 
 /// What became of a batch that a replica was given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +144,7 @@ impl Replica {
                 biased;
                 // It was on its way in a stream.
                 () = self.shared.shows(through) => return Ok(self.position()),
-                page = self.shared.events_of_log(after.next()..=through, (&all, &mut ahead)) => page?,
+                page = self.shared.events_of_log(after.next()..=through, (&all, &mut ahead), ReadClass::Normal) => page?,
             };
             if page.through <= after {
                 return Ok(after);

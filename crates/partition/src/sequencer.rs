@@ -11,6 +11,7 @@ mod command;
 mod evaluating;
 mod reach;
 mod settling;
+mod turns;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub use command::Detached;
 use command::may_change;
 pub(crate) use command::{Command, Done, Evaluated, Reply};
 pub(crate) use reach::{Reach, SendAgain};
+pub(crate) use turns::BatchTurns;
 
 /// A batch takes at most this many transactions: enough to share an fsync among all that wait, few enough that the
 /// first of them does not wait long for the evaluation of the last.
@@ -174,8 +176,28 @@ impl Sequencer {
     async fn commit(&mut self, mut commands: Vec<Command>, later: &mut Vec<Command>) -> Result<(), Failure> {
         // Behind a batch that was stuck there may be thousands, whose clients have tried again long since.
         commands.retain(|command| !command.is_abandoned());
-        let Some((mut held, mut commands)) = self.hold_for(commands).await else { return Ok(()) };
-        // And a log may have been held by such a batch.
+        let Some((held, commands)) = self.hold_for(commands).await else { return Ok(()) };
+        let (shared, bytes) = (self.shared.clone(), commands.iter().map(|command| self.weigh(command)).sum());
+        let turn = tokio::select! {
+                    biased;
+                    () = self.source.recalled() => {
+                        later.extend(commands);
+                        return Ok(());
+                    }
+                    turn = shared.turns.take(commands.len(), bytes) => turn,
+        };
+        let Some(turn) = turn else { return self.commit_held(commands, held, later).await };
+        turn.run(Box::pin(self.commit_held(commands, held, later)), shared.turns.lapse()).await
+    }
+
+    /// As [`Sequencer::commit`], with nothing left to wait for but revisions.
+    async fn commit_held(
+        &mut self,
+        mut commands: Vec<Command>,
+        mut held: Vec<HeldLog>,
+        later: &mut Vec<Command>,
+    ) -> Result<(), Failure> {
+        // A log or a turn may have been held by a batch that was stuck.
         commands.retain(|command| !command.is_abandoned());
         if commands.is_empty() {
             return Ok(());

@@ -27,6 +27,7 @@ use crate::previous::PreviousVersions;
 use crate::reader::KeptScans;
 use crate::reclaim::RECLAIMING_AT_ONCE_MAX;
 use crate::records::newest_slot;
+use crate::sequencer::BatchTurns;
 use crate::values::Values;
 use rests::Rests;
 pub(crate) use rests::{Rest, copy_of};
@@ -59,6 +60,7 @@ pub(crate) struct Shared {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) space: KeySpace,
     pub(crate) batch: BatchLimits,
+    pub(crate) turns: BatchTurns,
     pub(crate) values: Values,
     pub(crate) pins: Arc<Pins>,
     pub(crate) previous: PreviousVersions,
@@ -178,12 +180,24 @@ pub(crate) struct Parts {
     pub(crate) published: Revision,
     pub(crate) compacted: Compacted,
     pub(crate) batch: BatchLimits,
+    pub(crate) clock: Arc<dyn Clock>,
 }
 
 impl Shared {
     pub(crate) fn new(parts: Parts) -> Shared {
-        let Parts { map, owner, supervisor, engine, space, values, state, published, compacted, batch } =
-            parts;
+        let Parts {
+            map,
+            owner,
+            supervisor,
+            engine,
+            space,
+            values,
+            state,
+            published,
+            compacted,
+            batch,
+            clock,
+        } = parts;
         let others = std::iter::repeat_with(AtomicI64::default).take(map.count()).collect();
         let loads = std::iter::repeat_with(Counted::default).take(map.count()).collect();
         Shared {
@@ -194,6 +208,7 @@ impl Shared {
             space,
             batch,
             values,
+            turns: BatchTurns::new(batch.bytes_max, clock),
             pins: Arc::default(),
             previous: PreviousVersions::default(),
             rests: Rests::default(),

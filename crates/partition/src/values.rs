@@ -23,6 +23,8 @@ const FETCH_BYTES_MAX: usize = 4 << 20;
 const FETCH_RECORDS_MAX: usize = 1024;
 /// So many requests of one read are under way: a server that catches up has to read faster than all others write.
 const FETCHES_AT_ONCE_MAX: usize = 4;
+/// A request for less is not [`ReadClass::Bulk`], whoever it is for.
+const BULK_BYTES_MIN: usize = 64 << 10;
 /// More values than this at a time are a list's. They are kept only where they take the place of no others: a list that is
 /// larger than the cache would empty it, and find nothing there the next time.
 const KEPT_AT_ONCE_MAX: usize = 16;
@@ -38,6 +40,15 @@ pub(crate) struct Found {
     pub(crate) key_value: Option<Bytes>,
 }
 
+/// Whether a read may wait for its turn at the engine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReadClass {
+    /// A write waits for it, or all that this server shows.
+    Normal,
+    /// See [`Engine::get_bulk`].
+    Bulk,
+}
+
 /// A version whose value has to be read, and its place among all that were found.
 type Missing<'a> = (usize, &'a Found);
 
@@ -45,6 +56,11 @@ impl Found {
     /// A version of `key` whose value is not wanted.
     pub(crate) fn key_only(key: &[u8], meta: KeyMeta) -> Found {
         Found { object_key: Bytes::new(), meta, key_value: Some(encode_key_only(key, &meta)) }
+    }
+
+    /// How long its encoded `KeyValue` will be, about.
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.object_key.len() + self.meta.value_len as usize
     }
 
     /// How long what is returned of it is, about.
@@ -100,7 +116,12 @@ impl Values {
 
     /// The encoded `KeyValue`s of `found`, in order. They belong to the state at revision `at`, or happened from it
     /// on: whether one that is missing can have been compacted goes by that.
-    pub(crate) async fn load(&self, found: Vec<Found>, at: Revision) -> Result<Vec<Bytes>, ReadFailure> {
+    pub(crate) async fn load(
+        &self,
+        found: Vec<Found>,
+        at: Revision,
+        class: ReadClass,
+    ) -> Result<Vec<Bytes>, ReadFailure> {
         let mut loaded = Vec::with_capacity(found.len());
         let mut missing = Vec::new();
         for (place, version) in giving_way(&found).enumerate() {
@@ -110,7 +131,7 @@ impl Values {
             }));
         }
         if !missing.is_empty() {
-            Box::pin(self.fetch(&missing, &mut loaded, at)).await?;
+            Box::pin(self.fetch(&missing, &mut loaded, at, class)).await?;
         }
         Ok(loaded)
     }
@@ -121,9 +142,10 @@ impl Values {
         found: Vec<Found>,
         keys_only: bool,
         at: Revision,
+        class: ReadClass,
     ) -> Result<Vec<Bytes>, ReadFailure> {
         match found.iter().map(|found| found.len(keys_only)).sum() {
-            ..=ANSWER_BYTES_MAX => self.load(found, at).await,
+            ..=ANSWER_BYTES_MAX => self.load(found, at, class).await,
             bytes => Err(ReadFailure::TooLarge(bytes)),
         }
     }
@@ -133,9 +155,11 @@ impl Values {
         missing: &[Missing<'_>],
         loaded: &mut [Bytes],
         at: Revision,
+        class: ReadClass,
     ) -> Result<(), ReadFailure> {
         for together in portions(missing).chunks(FETCHES_AT_ONCE_MAX) {
-            let records = try_join_all(together.iter().map(|portion| self.records_of(portion))).await?;
+            let records =
+                try_join_all(together.iter().map(|portion| self.records_of(portion, class))).await?;
             for (portion, records) in together.iter().zip(records) {
                 self.take(portion, records, loaded, at).await?;
             }
@@ -143,10 +167,18 @@ impl Values {
         Ok(())
     }
 
-    async fn records_of(&self, missing: &[Missing<'_>]) -> Result<Vec<Option<Bytes>>, ReadError> {
+    async fn records_of(
+        &self,
+        missing: &[Missing<'_>],
+        class: ReadClass,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
         let keys: Vec<Bytes> = missing.iter().map(|(_, found)| found.object_key.clone()).collect();
+        let bytes = missing.iter().map(|(_, found)| found.unread_bytes()).sum();
         // Without a snapshot: an object never changes, and once it is gone it does not come back.
-        self.engine.get_many(&keys).await
+        match class {
+            ReadClass::Bulk if bytes >= BULK_BYTES_MIN => self.engine.get_bulk(&keys, bytes).await,
+            ReadClass::Bulk | ReadClass::Normal => self.engine.get_many(&keys).await,
+        }
     }
 
     /// Puts what the engine has answered into its places.
@@ -259,7 +291,7 @@ mod tests {
         let meta =
             KeyMeta { create_revision: at, mod_revision: at, version: 1, lease: LeaseId::NONE, value_len };
         let found = vec![Found { object_key: "k".into(), meta, key_value: None }; count];
-        assert!(values.load(found, at).now_or_never().is_none());
+        assert!(values.load(found, at, ReadClass::Normal).now_or_never().is_none());
         asked.load(Ordering::Relaxed)
     }
 

@@ -155,7 +155,7 @@ impl Server {
                             continue;
                         }
                     };
-                    tune(&stream);
+                    tune(&stream, listener.serves);
                     let (shared, lead) = (self.shared.clone(), lead.clone());
                     let connection = Connection { shared, serves: listener.serves, peer, seat, lead };
                     let work = connection.run(stream, listener.tls.clone(), shutdown.child(), cut.child());
@@ -366,7 +366,10 @@ fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor)
     builder
 }
 
-fn tune(stream: &TcpStream) {
+fn tune(stream: &TcpStream, serves: Serves) {
+    if serves == Serves::Peers {
+        fleet::bound_unsent(stream);
+    }
     let keepalive = TcpKeepalive::new()
         .with_time(TCP_KEEPALIVE)
         .with_interval(TCP_KEEPALIVE)

@@ -10,7 +10,7 @@ use super::cluster::{Cluster, batch_of, values};
 use crate::Config;
 use crate::TikvEngine;
 use crate::limits::{KEPT_ANSWER_BYTES_MAX, PART_BYTES_MAX, SINGLE_ASKS_MAX};
-use crate::transaction::Mutations;
+use crate::transaction::{Lane, Mutations};
 
 const REGIONS: usize = 12;
 /// The server for tests has so many, and each new region is led by the next one.
@@ -159,7 +159,7 @@ async fn a_read_that_is_given_up_does_not_end_its_streams() {
     let now = engine.shared().timestamp().await.unwrap();
     let counted = async |what, count| while cluster.calls(what).await < count {};
     tokio::select! {
-        _ = engine.shared().read_keys(&now, &keys) => {}
+        _ = engine.shared().read_keys(&now, &keys, Lane::Normal) => {}
         () = counted("BatchCommands", STORES) => {}
     }
     // A backstop.
@@ -175,7 +175,7 @@ async fn a_stream_that_has_brought_a_large_value_is_not_kept() {
     let engine = new_reader(&cluster, cluster.config()).await;
     let now = engine.shared().timestamp().await.unwrap();
     for streams in [STORES, STORES + 1] {
-        assert!(engine.shared().read_keys(&now, &keys).await.is_ok());
+        assert!(engine.shared().read_keys(&now, &keys, Lane::Normal).await.is_ok());
         assert_eq!(cluster.calls("BatchCommandsStream").await, streams);
     }
 }
@@ -202,7 +202,7 @@ async fn reads_of_different_callers_share_a_message_and_none_waits_for_one_that_
     cluster.inject("KvBatchGet", "stall", &keys[0], 1000).await;
     let (shared, now) = (engine.shared(), engine.shared().timestamp().await.unwrap());
     let read = async |key: &[Bytes]| {
-        let records = shared.read_keys(&now, key).await.ok();
+        let records = shared.read_keys(&now, key, Lane::Normal).await.ok();
         assert_eq!(records, Some(vec![(key[0].clone(), vec![7].into())]));
     };
     tokio::select! {

@@ -8,6 +8,7 @@ use engine::{Batch, Direction, Engine, KeySpan, ReadError, Scan};
 use tikv_client::TimestampExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of, values};
+use crate::transaction::Lane;
 use crate::{Collecting, Config, service_of};
 
 const LIFETIME: Duration = Duration::from_secs(100);
@@ -59,8 +60,11 @@ async fn who_slept_over_a_read_of_unchanging_records_believes_what_is_found_and_
     engine.commit(put(&cluster, "a", "for ever")).await.unwrap();
     let snapshot = engine.present().await.unwrap();
     cluster.admin("/advance?ms=51000").await;
-    assert_eq!(snapshot.get_unchanging(&[cluster.key("a")]).await, Ok(vec![Some("for ever".into())]));
-    let with_absent = snapshot.get_unchanging(&[cluster.key("a"), cluster.key("b")]).await;
+    assert_eq!(
+        snapshot.get_unchanging(&[cluster.key("a")], Lane::Normal).await,
+        Ok(vec![Some("for ever".into())])
+    );
+    let with_absent = snapshot.get_unchanging(&[cluster.key("a"), cluster.key("b")], Lane::Normal).await;
     assert!(matches!(with_absent, Err(ReadError::Unavailable(_))), "{with_absent:?}");
 }
 

@@ -26,11 +26,19 @@ pub(super) struct Routes {
     /// They may be out of date: TiKV refuses what goes by an old one.
     regions: Mutex<RegionMap<Route>>,
     /// By their ids.
-    stores: Mutex<HashMap<u64, Connection>>,
+    stores: Mutex<HashMap<(u64, Lane), Connection>>,
     wakings: Arc<Semaphore>,
     /// One at a time asks PD for many regions: when a store is gone, each step misses them in each round.
     scanning: Semaphore,
     message_bytes_max: usize,
+}
+
+/// Which of two connections with a store a request takes: on one, all waits behind what was sent before (ADR 0046).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Lane {
+    Normal,
+    /// For what is large, or has a large answer.
+    Bulk,
 }
 
 /// One request makes it, and the others wait for that. They share a failure too, or each would take its time to fail in turn.
@@ -142,6 +150,7 @@ impl Routes {
         step: &S,
         bundle: Bundle<'m>,
         exempt: Exempt,
+        lane: Lane,
     ) -> (Records, Vec<Open<'m>>) {
         let Bundle { store_id, parts, .. } = bundle;
         let requests =
@@ -152,7 +161,7 @@ impl Routes {
             store.send(requests, places).await?;
             places.iter().flatten().try_for_each(check_store).map_err(Error::RegionError)
         };
-        let failure = self.ask(store_id, exchange).await.err();
+        let failure = self.ask(store_id, lane, exchange).await.err();
         let (mut found, mut open, mut unanswered) = (Vec::new(), Vec::new(), Vec::new());
         for (part, response) in parts.into_iter().zip(responses) {
             match response {
@@ -184,26 +193,26 @@ impl Routes {
     }
 
     /// Has an exchange with the store of this id. Where that fails, the next one connects anew.
-    async fn ask<F>(&self, id: u64, exchange: impl FnOnce(Arc<Store>) -> F) -> Result<(), Failure>
+    async fn ask<F>(&self, id: u64, lane: Lane, exchange: impl FnOnce(Arc<Store>) -> F) -> Result<(), Failure>
     where
         F: Future<Output = Result<(), Error>>,
     {
-        let connection = self.connection(id);
+        let connection = self.connection(id, lane);
         let store = |channel| Arc::new(Store::new(channel, self.message_bytes_max));
         let connect = || async { Box::pin(self.pd.connect_with_store(id)).await.map(store) };
         let answered = match connection.get_or_init(connect).await {
             Ok(store) => exchange(store.clone()).await,
             Err(error) => Err(Error::StringError(format!("store {id} of TiKV: {error}"))),
         };
-        answered.map_err(|error| Failure { error, is_first: self.forget_connection(id, &connection) })
+        answered.map_err(|error| Failure { error, is_first: self.forget_connection(id, lane, &connection) })
     }
 
-    fn connection(&self, id: u64) -> Connection {
+    fn connection(&self, id: u64, lane: Lane) -> Connection {
         let mut stores = self.stores.lock();
-        if stores.len() >= STORES_KEPT_MAX && !stores.contains_key(&id) {
+        if stores.len() >= 2 * STORES_KEPT_MAX && !stores.contains_key(&(id, lane)) {
             stores.clear();
         }
-        stores.entry(id).or_default().clone()
+        stores.entry((id, lane)).or_default().clone()
     }
 
     /// Takes the leader that a store names, which PD hears of later; else the region is forgotten. Also when the store is busy: it
@@ -230,10 +239,16 @@ impl Routes {
     }
 
     /// Whether it was still in use.
-    fn forget_connection(&self, id: u64, failed: &Connection) -> bool {
+    fn forget_connection(&self, id: u64, lane: Lane, failed: &Connection) -> bool {
         let mut stores = self.stores.lock();
         // Not a connection that was made since.
-        stores.get(&id).is_some_and(|store| Arc::ptr_eq(store, failed)) && stores.remove(&id).is_some()
+        let is_in_use = stores.get(&(id, lane)).is_some_and(|store| Arc::ptr_eq(store, failed));
+        if is_in_use {
+            stores.remove(&(id, lane));
+            // It may be needed next in an hour, and find out only then. Not the other way round: what is large may just be late.
+            stores.remove(&(id, Lane::Bulk));
+        }
+        is_in_use
     }
 }
 

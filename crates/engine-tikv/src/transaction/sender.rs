@@ -11,7 +11,7 @@ use super::messages::{Exempt, Mutation, Step};
 use super::parts::{Part, bundled};
 use super::pauses::Pauses;
 use super::responses::Records;
-use super::routes::{Open, Routes};
+use super::routes::{Lane, Open, Routes};
 use crate::error::{busy, is_disk_full, is_entry_too_large, is_too_large};
 use crate::limits::MESSAGES_AT_ONCE_MAX;
 use crate::young_locks::are_young;
@@ -20,6 +20,7 @@ use crate::young_locks::are_young;
 #[derive(Clone)]
 pub(super) struct Sender {
     pub(super) routes: Arc<Routes>,
+    pub(super) lane: Lane,
     pub(super) client: TransactionClient,
     pub(super) start: Timestamp,
 }
@@ -112,7 +113,9 @@ impl Sender {
     /// Sends the step once for these parts, as they are.
     pub(super) async fn send<'m, S: Step>(&self, step: &S, parts: Vec<Part<'m>>, exempt: Exempt) -> Sent<'m> {
         let bundles = bundled(parts);
-        let sends = Vec::from_iter(bundles.into_iter().map(|bundle| self.routes.send(step, bundle, exempt)));
+        let sends = Vec::from_iter(
+            bundles.into_iter().map(|bundle| self.routes.send(step, bundle, exempt, self.lane)),
+        );
         let mut answers = stream::iter(sends).buffer_unordered(MESSAGES_AT_ONCE_MAX);
         let (mut records, mut setbacks) = (Vec::new(), Vec::new());
         while let Some((found, open)) = answers.next().await {

@@ -4,12 +4,24 @@ use std::io;
 use std::net::SocketAddr;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use socket2::SockRef;
 use tokio::net::{TcpStream, lookup_host};
+use tracing::debug;
 
 use super::PeerUrl;
 
 /// So many addresses of a name are tried.
 const ADDRESSES_MAX: usize = 8;
+/// What the kernel takes of a connection between servers beyond what it has sent, about: a millisecond at 1 Gbit/s.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
+/// For both ends of a connection between servers. On a full network the kernel would queue megabytes of events, and revisions and
+/// heartbeats behind them; in HTTP/2's own queue the streams take turns (ADR 0046).
+pub fn bound_unsent(stream: &TcpStream) {
+    if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+        debug!(%error, "TCP_NOTSENT_LOWAT could not be set");
+    }
+}
 
 pub(super) async fn addresses_of(url: &PeerUrl) -> Result<Vec<SocketAddr>, String> {
     let found = lookup_host((url.host(), url.port())).await.map_err(|error| error.to_string())?;
@@ -22,7 +34,10 @@ pub(super) async fn first_of(addresses: &[SocketAddr]) -> io::Result<TcpStream> 
     let mut last = io::Error::other("its name has no address");
     while let Some(tried) = tries.next().await {
         match tried {
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => {
+                bound_unsent(&stream);
+                return Ok(stream);
+            }
             Err(error) => last = error,
         }
     }
@@ -50,5 +65,12 @@ mod tests {
         let _waiting = [first_of(&all[..1]).await.unwrap(), first_of(&all[..1]).await.unwrap()];
         assert_eq!(first_of(&all).await.unwrap().peer_addr().unwrap(), all[2]);
         assert_eq!(first_of(&all[1..2]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn the_kernel_queues_little_of_a_connection() {
+        let listener = bound().listen(1).unwrap();
+        let stream = first_of(&[listener.local_addr().unwrap()]).await.unwrap();
+        assert_eq!(SockRef::from(&stream).tcp_notsent_lowat().unwrap(), UNSENT_BYTES_MAX);
     }
 }

@@ -14,7 +14,7 @@ use self::model::{Etcd, KeyValue, ModelOp, ModelRange, Refusal};
 use super::*;
 use crate::outcome::RangeOutcome;
 use crate::range::finish;
-use crate::values::Values;
+use crate::values::{ReadClass, Values};
 
 /// Keys that begin one another and lie at the borders of the alphabet.
 const KEYS: [&[u8]; 7] = [b"\0", b"a", b"a\0", b"ab", b"b", b"c", b"\xff\xff"];
@@ -348,7 +348,7 @@ fn answered(subject: &Subject, branch: BranchOutcome<Unread, Found>) -> (bool, V
 fn ranged(subject: &Subject, op: RangeOp, listing: Listing) -> ModelRange {
     let Listing::Found { found, count } = listing else { return ModelRange::Older };
     let found = found.into_iter().map(|found| subject.resolve(found)).collect();
-    let answer = finish(&op, found, count, (&subject.nothing_stored, subject.newest));
+    let answer = finish(&op, found, count, (&subject.nothing_stored, subject.newest), ReadClass::Normal);
     let RangeOutcome { versions, more, count } = futures_ready(answer).unwrap();
     ModelRange::Found(versions.iter().map(decode).collect(), more, count)
 }

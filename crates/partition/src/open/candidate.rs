@@ -87,6 +87,7 @@ impl Opening {
         let complaints = Complaints::new(engine.clone(), space.clone());
         let shared = Arc::new(Shared::new(Parts {
             map,
+            clock: self.world.clock.clone(),
             owner: self.owner,
             supervisor: self.world.supervisor.clone(),
             engine: engine.clone(),

@@ -13,7 +13,7 @@ use crate::index::Index;
 use crate::outcome::{BranchOutcome, Unread};
 use crate::state::State;
 use crate::traced::Step;
-use crate::values::Found;
+use crate::values::{Found, ReadClass};
 
 /// A transaction that keeps asking for other values is given up. Each round decides the compares of one more level
 /// of nesting, and no decoder lets more than a hundred levels through.
@@ -163,7 +163,7 @@ impl Sequencer {
             return Err(failure.clone().into());
         }
         let keys: Vec<Bytes> = found.iter().map(|found| found.object_key.clone()).collect();
-        let values = self.shared.values.load(found, self.newest).await;
+        let values = self.shared.values.load(found, self.newest, ReadClass::Normal).await;
         if let Err(failure @ ReadFailure::Unavailable(_)) = &values {
             round.unreadable = Some(failure.clone());
         }

@@ -11,7 +11,7 @@ use crate::pins::Pin;
 use crate::range::finish;
 use crate::reader::View;
 use crate::sequencer::Evaluated;
-use crate::values::Found;
+use crate::values::{Found, ReadClass};
 
 /// The largest answer that is sent in one message: HTTP/2 here takes no more at once (2 GiB less 1, of which 5 bytes
 /// are gRPC's), and a client in Go no more either.
@@ -101,12 +101,16 @@ impl Loading<'_> {
                 OpOutcome::Range { revision, outcome }
             }
             OpOutcome::Put { revision, previous } => {
-                let previous = values.load(previous.into_iter().collect(), revision.previous()).await?.pop();
+                let previous = values
+                    .load(previous.into_iter().collect(), revision.previous(), ReadClass::Normal)
+                    .await?
+                    .pop();
                 self.count(previous.as_slice())?;
                 OpOutcome::Put { revision, previous }
             }
             OpOutcome::Delete { revision, deleted, previous } => {
-                let previous = values.load_answer(previous, false, revision.previous()).await?;
+                let previous =
+                    values.load_answer(previous, false, revision.previous(), ReadClass::Normal).await?;
                 self.count(&previous)?;
                 OpOutcome::Delete { revision, deleted, previous }
             }
@@ -127,13 +131,15 @@ impl Loading<'_> {
     ) -> Result<RangeOutcome, ReadFailure> {
         let shared = &self.keys.shared;
         match listing {
-            Listing::Found { found, count } => finish(&op, found, count, (&shared.values, newest)).await,
+            Listing::Found { found, count } => {
+                finish(&op, found, count, (&shared.values, newest), ReadClass::Normal).await
+            }
             // The transaction's own pin holds this state, even if it was compacted meanwhile.
             Listing::Older(revision) => {
                 let mut pin = shared.pins.pin(revision);
                 // Without one it may have been reclaimed before this process began to lead.
                 pin.counts &= self.is_pinned;
-                View::pinned(shared.clone(), newest, pin).range(&op).await
+                View::pinned(shared.clone(), newest, pin).list(&op).await?.load_as(ReadClass::Normal).await
             }
         }
     }

@@ -94,24 +94,39 @@ impl Machine {
         random: Arc<SeededRandom>,
         settings: Settings,
     ) -> Result<Machine, OpenFailure> {
+        Machine::process_by(Arc::new(EagerClock::default()), engine, random, settings).await
+    }
+
+    /// One whose time passes only as the test says.
+    pub async fn start_by(clock: Arc<ManualClock>, settings: Settings) -> Machine {
+        let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
+        Machine::process_by(clock, engine, Arc::new(SeededRandom::new(1)), settings).await.unwrap()
+    }
+
+    async fn process_by(
+        clock: Arc<dyn Clock>,
+        engine: Arc<FaultEngine>,
+        random: Arc<SeededRandom>,
+        settings: Settings,
+    ) -> Result<Machine, OpenFailure> {
         let supervisor = Supervisor::new(Shutdown::new());
-        let world = World {
-            engine: engine.clone(),
-            clock: Arc::new(EagerClock::default()),
-            random: random.clone(),
-            supervisor: supervisor.clone(),
-        };
+        let world =
+            World { engine: engine.clone(), clock, random: random.clone(), supervisor: supervisor.clone() };
         let store = Store::open(world, settings.clone()).await?;
         Ok(Machine { engine, supervisor, settings, store, random })
     }
 
     /// A process on the same engine that follows the first one, and how it leads later.
     pub async fn follower(&self, seed: u64) -> (Machine, Candidate) {
+        self.follower_by(Arc::new(EagerClock::default()), seed).await
+    }
+
+    pub async fn follower_by(&self, clock: Arc<dyn Clock>, seed: u64) -> (Machine, Candidate) {
         let supervisor = Supervisor::new(Shutdown::new());
         let random = Arc::new(SeededRandom::new(seed));
         let world = World {
             engine: self.engine.clone(),
-            clock: Arc::new(EagerClock::default()),
+            clock,
             random: random.clone(),
             supervisor: supervisor.clone(),
         };

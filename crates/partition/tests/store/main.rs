@@ -24,5 +24,6 @@ mod splits;
 mod steps;
 mod stored;
 mod system;
+mod turns;
 mod visibility;
 mod without;

@@ -8,7 +8,7 @@ use base::{Clock, ManualClock, SeededRandom, Shutdown, Supervisor};
 use engine::fault::{CommitFault, FaultEngine, ReadFault};
 use engine::{Engine, MemoryEngine};
 use futures_util::future::{join, join3};
-use layout::log::{Epoch, Incarnation};
+use layout::log::{Epoch, Incarnation, PartitionId};
 use layout::map::PartitionMap;
 use layout::system::Alarm;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
@@ -22,6 +22,7 @@ use crate::common::{
     Machine, USER, delete, delete_op, forgetful, key, put, put_op, retentive, settle, space,
 };
 use crate::settling::Noting;
+use crate::turns::{large, narrow};
 
 /// The leader's end of a line to an owner.
 struct Leader<'a> {
@@ -33,10 +34,15 @@ struct Leader<'a> {
 impl Leader<'_> {
     /// Assigns the partition behind its newest slot, for the so-manieth time.
     async fn assign(&mut self, time: u32) -> Tenure {
+        self.assign_one(USER, time).await
+    }
+
+    async fn assign_one(&mut self, partition: PartitionId, time: u32) -> Tenure {
         let epoch = Epoch::in_term(Epoch(self.machine.store.term()), time).unwrap();
-        let tenure = Tenure { partition: USER, epoch };
-        let (slot, _) = *self.machine.slots(USER).await.last().unwrap();
-        let before = Before { slot, revision: Revision::new(2), partitions: 1 };
+        let tenure = Tenure { partition, epoch };
+        let (slot, record) = self.machine.slots(partition).await.pop().unwrap();
+        let before =
+            Before { slot, revision: record.revision, partitions: self.machine.settings.partitions.count() };
         self.says.send(ToOwner::Assign(tenure, before)).unwrap();
         assert!(matches!(self.hears.recv().await, Some(FromOwner::Owns(of)) if of == tenure));
         tenure
@@ -58,10 +64,14 @@ async fn with_owner(script: impl AsyncFnOnce(&Machine, Leader<'_>)) {
     let machine = Machine::start(retentive()).await;
     machine.put("a", "old").await;
     let (owner, _candidate) = machine.follower(2).await;
+    as_owner(&machine, &owner, script).await;
+}
+
+async fn as_owner(machine: &Machine, owner: &Machine, script: impl AsyncFnOnce(&Machine, Leader<'_>)) {
     let (says, from_leader) = mpsc::unbounded_channel();
     let (to_leader, hears) = mpsc::unbounded_channel();
-    let leader = Leader { machine: &machine, says, hears };
-    tokio::join!(owner.store.own(from_leader, to_leader), script(&owner, leader));
+    let leader = Leader { machine, says, hears };
+    tokio::join!(owner.store.own(from_leader, to_leader), script(owner, leader));
 }
 
 /// The leader has taken the partition back from an owner that was late, and given it to the same one again.
@@ -108,6 +118,27 @@ async fn no_write_waits_at_an_owner_that_was_recalled_while_it_took_the_partitio
             leader.says.send(ToOwner::Granted(first, request, Err("it is over".to_owned()))).unwrap();
         };
         join(owner.txn(put("a", "stuck")), meanwhile).await.0.unwrap_err();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_batch_that_waits_for_its_turn_is_not_begun_once_its_partition_is_recalled() {
+    let machine = Machine::start(narrow(&["b"])).await;
+    let (owner, _candidate) = machine.follower_by(Arc::new(ManualClock::default()), 2).await;
+    as_owner(&machine, &owner, async |owner, mut leader| {
+        let (first, second) = (leader.assign(1).await, leader.assign_one(PartitionId::at(1), 1).await);
+        let write = |name| owner.txn(put(name, &large()));
+        let script = async move {
+            assert_eq!(leader.asked().await.0, first);
+            let recall = async {
+                settle().await;
+                leader.says.send(ToOwner::Recall(second)).unwrap();
+            };
+            assert_eq!(join(write("b"), recall).await.0, Err(TxnFailure::Elsewhere));
+            assert!(matches!(leader.hears.recv().await, Some(FromOwner::Released(of)) if of == second));
+        };
+        join(write("a"), script).await.0.unwrap_err();
     })
     .await;
 }

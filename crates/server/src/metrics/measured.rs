@@ -32,6 +32,7 @@ pub(crate) struct EngineMetrics {
     snapshot_secs: Histogram,
     get_secs: Histogram,
     get_many_secs: Histogram,
+    get_bulk_secs: Histogram,
     scan_secs: Histogram,
     unavailable: Counter,
     corrupt: Counter,
@@ -62,7 +63,7 @@ impl EngineMetrics {
         // 0.1 ms, what memory takes, to 13 s.
         let secs = || Histogram::of_durations(Duration::from_micros(100), 18);
         let reads = Family::<Label, Histogram>::new_with_constructor(secs);
-        let help = "How long a read takes, by what is asked: a record, several, a step of a scan";
+        let help = "How long a read takes, by what is asked: a record, several, many bytes with the wait for their turn, a step of a scan";
         registry.register("orlop_engine_read_duration_seconds", help, reads.clone());
         let of_outcome = |outcome| commits.get_or_create_owned(&[("outcome", outcome)]);
         let of_reason = |reason| failed.get_or_create_owned(&[("reason", reason)]);
@@ -82,6 +83,7 @@ impl EngineMetrics {
             snapshot_secs: secs(),
             get_secs: of_call("get"),
             get_many_secs: of_call("get_many"),
+            get_bulk_secs: of_call("get_bulk"),
             scan_secs: of_call("scan"),
             unavailable: of_reason("unavailable"),
             corrupt: of_reason("corrupt"),
@@ -189,6 +191,11 @@ impl Engine for MeasuredEngine {
         timed((metrics, clock.as_ref()), &metrics.get_many_secs, engine.get_many(keys)).await
     }
 
+    async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let MeasuredEngine { engine, metrics, clock } = self;
+        timed((metrics, clock.as_ref()), &metrics.get_bulk_secs, engine.get_bulk(keys, bytes)).await
+    }
+
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
         let MeasuredEngine { engine, metrics, clock } = self;
         metrics.commit_records.count(batch.writes.len() as u64);
@@ -286,6 +293,7 @@ impl Drop for MeasuredSnapshot {
 mod tests {
     use base::ManualClock;
     use engine::MemoryEngine;
+    use engine::fault::FaultEngine;
     use prometheus_client::encoding::text::encode;
 
     use super::*;
@@ -295,7 +303,12 @@ mod tests {
         let mut registry = Registry::default();
         let metrics = Arc::new(EngineMetrics::new(&mut registry));
         let clock = Arc::new(ManualClock::default());
-        let engine = MeasuredEngine { engine: Arc::new(MemoryEngine::new()), metrics, clock };
+        let inner = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
+        let engine = MeasuredEngine { engine: inner.clone(), metrics, clock };
+        assert_eq!(
+            (engine.get_bulk(&["slot".into()], 10).await.unwrap(), inner.take_bulk_bytes()),
+            (vec![None], 10)
+        );
         let insert = || {
             let mut batch = Batch::new();
             batch.insert("slot", "0123456789");
@@ -319,6 +332,7 @@ mod tests {
             "orlop_engine_commit_records_sum 2.0",
             "orlop_engine_commit_bytes_sum 28.0",
             "orlop_engine_read_duration_seconds_count{call=\"get\"} 1",
+            "orlop_engine_read_duration_seconds_count{call=\"get_bulk\"} 1",
             "etcd_mvcc_db_open_read_transactions 1",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is missing in\n{text}");

@@ -247,3 +247,11 @@ async fn the_connection_of_a_server_outlives_more_cancelled_calls_than_that_of_a
         assert_eq!(tokio::join!(serving, first_word).1, expected);
     }
 }
+
+#[tokio::test]
+async fn the_kernel_queues_little_of_what_goes_to_another_server() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    tune(&stream, Serves::Peers);
+    assert_ne!(SockRef::from(&stream).tcp_notsent_lowat().unwrap(), 0);
+}

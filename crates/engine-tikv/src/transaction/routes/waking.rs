@@ -13,7 +13,7 @@ use tikv_client::Error;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Route, Routes, check_store};
+use super::{Lane, Route, Routes, check_store};
 use crate::limits::{MESSAGES_AT_ONCE_MAX, WAKE_TIME_MAX};
 use crate::transaction::messages::{Context, GetRequest};
 
@@ -62,7 +62,7 @@ impl Routes {
             if under_way.len() == MESSAGES_AT_ONCE_MAX {
                 under_way.next().await;
             }
-            under_way.push(self.ask(id, |store| async move {
+            under_way.push(self.ask(id, Lane::Normal, |store| async move {
                 check_store(&store.get(request).await?).map_err(Error::RegionError)
             }));
         }

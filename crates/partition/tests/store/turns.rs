@@ -1,0 +1,95 @@
+//! What is large waits for its turn at the engine, and what is small or urgent does not (ADR 0046).
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::ManualClock;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use layout::map::PartitionMap;
+use model::{KeyRange, Op, RangeOp, ReadRevision, Txn};
+use partition::{BatchLimits, ChunkLimits, Settings};
+
+use crate::common::{Machine, forgetful, key, retentive, settle};
+
+const LARGE_BYTES: usize = 100_000;
+
+/// With room for one [`large`] value at a time, and partitions that begin at these keys.
+pub fn narrow(borders: &[&str]) -> Settings {
+    let partitions = PartitionMap::split_at(&Vec::from_iter(borders.iter().copied().map(key))).unwrap();
+    Settings {
+        partitions,
+        batch: BatchLimits { bytes_max: LARGE_BYTES / 3, ..BatchLimits::default() },
+        ..retentive()
+    }
+}
+
+pub fn large() -> String {
+    "v".repeat(LARGE_BYTES)
+}
+
+#[tokio::test]
+async fn a_large_batch_waits_without_revisions_and_those_of_smaller_objects_pass() {
+    let (machine, large) = (Machine::start_by(Arc::default(), narrow(&["b", "c"])).await, large());
+    let hold = machine.engine.hold_next_commit();
+    let (mut first, mut second) = (pin!(machine.put("a", &large)), pin!(machine.put("b", &large)));
+    assert!((&mut first).now_or_never().is_none());
+    hold.reached().await;
+    assert!((&mut second).now_or_never().is_none());
+    settle().await;
+    assert_eq!(machine.put("c", &large[..10_000]).await.get(), 3);
+    join_all((0..100).map(|_| machine.put("c", &large[..500]))).await;
+    hold.release();
+    assert_eq!((first.await.get(), second.await.get()), (2, 104));
+}
+
+#[tokio::test]
+async fn a_batch_whose_client_has_gone_while_it_waited_is_not_written() {
+    let (machine, large) = (Machine::start_by(Arc::default(), narrow(&["b"])).await, large());
+    let hold = machine.engine.hold_next_commit();
+    tokio::join!(machine.put("a", &large), async {
+        hold.reached().await;
+        let mut given_up = Box::pin(machine.put("b", &large));
+        assert!((&mut given_up).now_or_never().is_none());
+        settle().await;
+        drop(given_up);
+        hold.release();
+    });
+    assert_eq!(machine.put("b", "next").await.get(), 3);
+}
+
+#[tokio::test]
+async fn a_batch_that_is_stuck_goes_on_without_its_turn() {
+    let (clock, large) = (Arc::new(ManualClock::default()), large());
+    let machine = Machine::start_by(clock.clone(), narrow(&["b"])).await;
+    let hold = machine.engine.hold_next_commit();
+    let (stuck, ()) = tokio::join!(machine.put("a", &large), async {
+        hold.reached().await;
+        clock.advance(Duration::from_secs(2));
+        assert_eq!(machine.put("b", &large).await.get(), 3);
+        hold.release();
+    });
+    assert_eq!(stuck.get(), 2);
+}
+
+#[tokio::test]
+async fn large_reads_of_clients_are_bulk_unless_they_answer_a_transaction() {
+    let machine = Machine::start(Settings { cache_bytes_max: 0, ..forgetful() }).await;
+    let (follower, _candidate) = machine.follower(2).await;
+    let (from, newest) = (machine.put("a", &large()).await, machine.put("b", "small").await);
+    let (keys, all) = (&machine.store.keys, KeyRange::all());
+    let view = keys.view(ReadRevision::Latest).await.unwrap();
+
+    view.range(&RangeOp::of(KeyRange::single(&key("b")))).await.unwrap();
+    for revision in [ReadRevision::Latest, ReadRevision::At(from)] {
+        machine.txn(Txn::only(Op::Range(RangeOp { revision, ..RangeOp::of(all.clone()) }))).await.unwrap();
+    }
+    follower.store.replica().catch_up(newest).await.unwrap();
+    assert_eq!(machine.engine.take_bulk_bytes(), 0);
+
+    view.range(&RangeOp::of(all.clone())).await.unwrap();
+    view.chunk(&all, ChunkLimits { keys_max: 1, bytes_max: 1, keys_only: false }).await.unwrap();
+    keys.events(from, &all).await.unwrap();
+    assert_eq!(machine.engine.take_bulk_bytes() / LARGE_BYTES, 3);
+}
