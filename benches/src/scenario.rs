@@ -3,6 +3,7 @@
 
 mod aged;
 mod cold;
+mod crowd;
 mod fleet;
 mod history;
 mod latency;
@@ -54,6 +55,8 @@ enum Play {
     StartAfterReboot,
     Fleet,
     Latency,
+    CrowdOfReaders,
+    CrowdOfWriters,
     Takeover { row: &'static str, going: takeover::Going },
     Raw,
     Aged,
@@ -207,8 +210,7 @@ const VALUES: [(&str, usize); 3] = [("512b", 512), ("2k", 2048), ("10k", 10 << 1
 /// How many clients work at a time.
 const CLIENTS: [usize; 4] = [1, 16, 300, 1000];
 
-/// Every scenario.
-pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
+fn of_single_objects() -> Vec<Scenario> {
     let mut all = Vec::new();
     for (name, value_bytes) in VALUES {
         for clients in CLIENTS {
@@ -220,6 +222,12 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
             all.push(Scenario { name, about, rows, value_bytes, play: Play::Objects { clients } });
         }
     }
+    all
+}
+
+/// Every scenario.
+pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
+    let mut all = of_single_objects();
     let mut add = |name: &str, about, rows: &[&str], value_bytes, play| {
         let rows = rows.iter().map(|row| (*row).to_owned()).collect();
         all.push(Scenario { name: name.to_owned(), about, rows, value_bytes, play });
@@ -261,6 +269,9 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     add("fleet", about, &fleet::rows(), 512, Play::Fleet);
     let about = "one request by itself, and beside 1,000 creates a second: for --round-trip";
     add("latency", about, &latency::ROWS, 512, Play::Latency);
+    let about = "64 clients move megabytes at the same moment, beside node leases: for --bandwidth";
+    add("many lists", about, &[crowd::LIST_ROW], 10 << 10, Play::CrowdOfReaders);
+    add("large objects", about, &[crowd::CREATE_ROW], 1_000_000, Play::CrowdOfWriters);
     let about = "how long clients of the other servers wait when the leader of a fleet goes, or an owner";
     for (row, going) in takeover::ROWS {
         add(row, about, &[row], 512, Play::Takeover { row, going });
@@ -322,7 +333,7 @@ impl Scenario {
             (Play::WatchFanOut(_), _) => vec![Orlop(1), Etcd(1), Tikv(3)],
             (Play::Fleet, _) => vec![Tikv(2), Tikv(3)],
             (Play::Latency, _) => vec![Etcd(3), Tikv(3)],
-            (Play::Takeover { .. }, _) => vec![Tikv(3)],
+            (Play::Takeover { .. } | Play::CrowdOfReaders | Play::CrowdOfWriters, _) => vec![Tikv(3)],
             (Play::Raw, _) => vec![Floor(0), Tikv(1)],
             (Play::Aged, _) => vec![Orlop(1), Etcd(1), Tikv(1)],
             (Play::Size { keys: 100_000 }, _) => vec![Orlop(1), Orlop(10), Orlop(100), Orlop(1000)],
@@ -361,6 +372,8 @@ impl Scenario {
             Play::Unlimited => pods::unlimited(stage, self.value_bytes).await,
             Play::WatchFanOut(fan_out) => watches::fan_out(stage, fan_out, self.value_bytes).await,
             Play::Latency => latency::play(stage, self.value_bytes).await,
+            Play::CrowdOfReaders => crowd::readers(stage, self.value_bytes).await,
+            Play::CrowdOfWriters => crowd::writers(stage, self.value_bytes).await,
             Play::WatchIdle => watches::idle(stage).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,
             Play::Expiry { row, lease_keys } => {

@@ -7,6 +7,7 @@ mod network;
 mod tikv;
 mod tls;
 
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -41,13 +42,17 @@ pub(crate) struct Programs {
     /// with replicas. Clients stay beside their servers
     #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "real_tikv", value_parser = clap::value_parser!(u64).range(..=1000))]
     round_trip: u64,
+    /// Megabits a second that all of these share in each direction: to whom a connection was made, and back
+    #[arg(long, value_name = "MBIT", conflicts_with = "real_tikv")]
+    bandwidth: Option<NonZeroU32>,
 }
 
 impl Programs {
     /// What of this belongs into the description of a run.
     pub(crate) fn unusual(&self) -> String {
         let apart = (self.round_trip > 0).then(|| format!(", round trips of {} ms", self.round_trip));
-        self.tikv.unusual() + &apart.unwrap_or_default()
+        let narrow = self.bandwidth.map(|megabits| format!(", {megabits} Mbit/s"));
+        self.tikv.unusual() + &apart.unwrap_or_default() + &narrow.unwrap_or_default()
     }
 }
 
@@ -158,7 +163,7 @@ impl System {
             endpoints: Vec::new(),
             tls: by_tls.then(|| Tls::new(dir)).transpose()?,
             value_bytes,
-            network: Network::new(Duration::from_millis(programs.round_trip)),
+            network: Network::new(Duration::from_millis(programs.round_trip), programs.bandwidth),
             peers: Vec::new(),
             store: None,
             front: Vec::new(),

@@ -128,22 +128,33 @@ pub(super) async fn beside_updates(
     if !stage.wants(row) {
         return Ok(());
     }
-    // The last list may end long after the phase.
-    let (due, time) = (Rc::<Cell<Option<u64>>>::default(), stage.scale.scenario_time_max);
-    let updates = updating_until(stage, objects, update_pace(time), due.clone());
     let lists = listing_apart(stage.running.endpoints.clone(), phase, how, stage.scale.pods);
+    // The last list may end long after the phase.
+    measure_beside(stage, row, lists, objects, update_pace(stage.scale.scenario_time_max)).await
+}
+
+/// Measures `work`, and updates of the objects for as long as it takes, at the rate of `pace`.
+pub(super) async fn measure_beside(
+    stage: &mut Stage<'_>,
+    row: &str,
+    work: impl Future<Output = Result<Driven, Error>>,
+    objects: &Rc<Objects>,
+    pace: Pace,
+) -> Result<(), Error> {
+    let due = Rc::<Cell<Option<u64>>>::default();
+    let updates = updating_until(stage, objects, pace, due.clone());
     let (rate, p99_us) = (Cell::new(0.0), Cell::new(0));
     let both = async {
         let (began, before) = (SystemClock.now(), objects.updates());
         // Those that are held up by then are still made, as they are the slowest; for the rate they come too late.
-        let lists = lists.inspect(|_| {
+        let work = work.inspect(|_| {
             let seconds = (SystemClock.now() - began).as_secs_f64();
-            due.set(Some((seconds * UPDATES_PER_SEC) as u64));
+            due.set(Some((seconds * pace.rate.unwrap_or_default()) as u64));
             rate.set((objects.updates() - before) as f64 / seconds);
         });
-        let (lists, updates) = tokio::try_join!(lists, updates)?;
+        let (work, updates) = tokio::try_join!(work, updates)?;
         p99_us.set(updates.latency_us.value_at_quantile(0.99));
-        Ok(lists)
+        Ok(work)
     };
     stage.measure(row, both).await?;
     stage.extra(row, "updates/s", rate.get());

@@ -90,7 +90,8 @@ impl Tikv {
         network: &mut Network,
     ) -> Result<Tikv, Error> {
         let mut args = vec!["--tied".to_owned(), backend, flag("split", borders(options.regions).join(","))];
-        if let millis @ 1.. = network.round_trip.as_millis() {
+        if network.has_relays() {
+            let millis = network.round_trip.as_millis();
             args.extend([
                 flag("advertise-host", RELAY_HOST),
                 flag("replication-time", format!("{millis}ms")),
