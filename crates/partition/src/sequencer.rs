@@ -172,19 +172,21 @@ impl Sequencer {
         }
     }
 
-    /// Carries the commands out as one batch, but for those that it has no room for after all: these are added to `later`.
+    /// Carries the commands out as one batch, but for those that it has no room for after all: these are added to `later`. All are
+    /// when the partition is recalled before their turn.
     async fn commit(&mut self, mut commands: Vec<Command>, later: &mut Vec<Command>) -> Result<(), Failure> {
         // Behind a batch that was stuck there may be thousands, whose clients have tried again long since.
         commands.retain(|command| !command.is_abandoned());
         let Some((held, commands)) = self.hold_for(commands).await else { return Ok(()) };
         let (shared, bytes) = (self.shared.clone(), commands.iter().map(|command| self.weigh(command)).sum());
         let turn = tokio::select! {
-                    biased;
-                    () = self.source.recalled() => {
-                        later.extend(commands);
-                        return Ok(());
-                    }
-                    turn = shared.turns.take(commands.len(), bytes) => turn,
+            biased;
+            // First: the leader is not to wait for a batch whose turn has come in the same moment.
+            () = self.source.recalled() => {
+                later.extend(commands);
+                return Ok(());
+            }
+            turn = shared.turns.take(commands.len(), bytes) => turn,
         };
         let Some(turn) = turn else { return self.commit_held(commands, held, later).await };
         turn.run(Box::pin(self.commit_held(commands, held, later)), shared.turns.lapse()).await

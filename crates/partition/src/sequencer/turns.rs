@@ -20,7 +20,7 @@ const MEDIUM_TXN_BYTES: usize = 2 << 10;
 /// And from here on they are large: more than a pod or a node.
 const LARGE_TXN_BYTES: usize = 64 << 10;
 
-/// See the module. The class of a batch goes by the mean size of its transactions. By its own, node leases that have piled up once would
+/// See the module. The class of a batch goes by the mean size of its transactions. If it went by its bytes, node leases that have piled up once would
 /// wait among the largest objects, and pile up again meanwhile.
 pub(crate) struct BatchTurns {
     small: Window,
