@@ -192,7 +192,7 @@ async fn the_parts_for_one_store_share_a_try_to_connect_that_fails() {
     // A try asks twice.
     cluster.admin("/inject?method=GetStore&kind=refuse&count=2").await;
     assert_eq!(engine.commit(batch).await, Ok(()));
-    assert_eq!(cluster.calls("GetStore").await, 2 + 1);
+    assert_eq!(cluster.calls("GetStore").await, 2 + 1 + 1, "in vain, for the prewrites, for the commit");
 }
 
 #[tokio::test(flavor = "multi_thread")]

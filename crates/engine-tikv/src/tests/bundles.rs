@@ -76,7 +76,8 @@ async fn an_objection_of_one_region_in_a_message_stops_the_whole_batch() {
 async fn a_stream_that_has_carried_a_large_value_is_not_kept() {
     let cluster = Cluster::with_faults();
     let engine = cluster.connect().await;
-    for (value_bytes, streams) in [(PART_BYTES_MAX, 1), (1 << 20, 2)] {
+    // One is that of the commits, on the other connection.
+    for (value_bytes, streams) in [(PART_BYTES_MAX, 2), (1 << 20, 2), (PART_BYTES_MAX, 3)] {
         let mut batch = Batch::new();
         batch.put(cluster.key("k"), vec![7; value_bytes]);
         engine.commit(batch).await.unwrap();
