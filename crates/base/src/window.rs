@@ -1,36 +1,41 @@
 use std::pin::pin;
+use std::sync::Arc;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Bounds the bytes that are under way. Room is given in the order of asking.
+/// Bounds what is under way, in its user's unit: bytes, or calls. Room is given in the order of asking.
 #[derive(Debug)]
 pub struct Window {
-    /// A permit for each byte.
-    free: Semaphore,
-    bytes: u32,
+    free: Arc<Semaphore>,
+    size: u32,
 }
 
 impl Window {
-    /// One of so many bytes, less than 4 GiB.
-    pub fn new(bytes: usize) -> Window {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        Window { free: Semaphore::new(bytes as usize), bytes }
+    /// One of this size, and at most of [`u32::MAX`].
+    pub fn new(size: usize) -> Window {
+        let size = u32::try_from(size).unwrap_or(u32::MAX);
+        Window { free: Arc::new(Semaphore::new(size as usize)), size }
+    }
+
+    /// How much of it is not free.
+    pub fn taken(&self) -> usize {
+        self.size as usize - self.free.available_permits()
     }
 
     /// Waits for room. What is larger than the window goes alone.
     ///
     /// Cancel-safe. Others wait also for a call that is not polled any more.
-    pub async fn take(&self, bytes: usize) -> Turn<'_> {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.bytes);
-        Turn(self.free.acquire_many(bytes).await.expect("nobody closes it"))
+    pub async fn take(&self, size: usize) -> Turn {
+        let size = u32::try_from(size).unwrap_or(u32::MAX).min(self.size);
+        Turn(self.free.clone().acquire_many_owned(size).await.expect("nobody closes it"))
     }
 }
 
 /// Room in a [`Window`], until it is dropped.
 #[derive(Debug)]
-pub struct Turn<'w>(SemaphorePermit<'w>);
+pub struct Turn(OwnedSemaphorePermit);
 
-impl Turn<'_> {
+impl Turn {
     /// Does `work`, which goes on without the room once `lapsed` has completed: what is stuck must not hold up all others.
     pub async fn run<T>(self, work: impl Future<Output = T>, lapsed: impl Future<Output = ()>) -> T {
         let (Turn(room), mut work) = (self, pin!(work));

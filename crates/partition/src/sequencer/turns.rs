@@ -46,7 +46,7 @@ impl BatchTurns {
     /// Waits for the turn of a batch with so many transactions and bytes, if it needs one. Cancel-safe.
     ///
     /// For who holds all logs of the batch: nobody who has a turn may wait for somebody who has none.
-    pub(super) async fn take(&self, txns: usize, bytes: usize) -> Option<Turn<'_>> {
+    pub(super) async fn take(&self, txns: usize, bytes: usize) -> Option<Turn> {
         if bytes < self.bytes_min {
             return None;
         }

@@ -1,9 +1,8 @@
 //! How much may be on its way to other members, and to each of them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use base::{Turn, Window};
 
 use crate::peer::packed::BODY_BYTES_MAX;
 
@@ -21,23 +20,23 @@ const BYTES_PER_PERMIT: usize = 1 << 10;
 
 /// Room for what is forwarded to anybody.
 pub(crate) struct Room {
-    calls: Permits,
-    bytes: Permits,
+    calls: Window,
+    bytes: Window,
 }
 
 /// What one connection may take of the [`Room`]: half, so that a member that sleeps keeps nothing from going to the others.
 pub(crate) struct Share {
     room: Room,
-    large: Permits,
-    reading_much: Permits,
+    large: Window,
+    reading_much: Window,
 }
 
 /// The room that one call takes, until it is dropped.
 pub(in crate::peer) struct Taken {
-    _reading_much: Option<OwnedSemaphorePermit>,
-    _large: Option<OwnedSemaphorePermit>,
-    _of_share: [OwnedSemaphorePermit; 2],
-    _of_room: [OwnedSemaphorePermit; 2],
+    _reading_much: Option<Turn>,
+    _large: Option<Turn>,
+    _of_share: [Turn; 2],
+    _of_room: [Turn; 2],
 }
 
 impl Room {
@@ -46,7 +45,7 @@ impl Room {
     }
 
     fn of(calls: usize, bytes: usize) -> Room {
-        Room { calls: Permits::new(calls), bytes: Permits::new(bytes / BYTES_PER_PERMIT) }
+        Room { calls: Window::new(calls), bytes: Window::new(bytes / BYTES_PER_PERMIT) }
     }
 
     /// By how many calls, and about how many bytes.
@@ -71,8 +70,8 @@ impl Room {
 impl Default for Share {
     fn default() -> Share {
         let room = Room::of(FORWARDED_MAX / 2, FORWARDED_BYTES_MAX / 2);
-        let large = Permits::new(LARGE_BYTES_MAX / BYTES_PER_PERMIT);
-        Share { room, large, reading_much: Permits::new(READING_MUCH_MAX) }
+        let large = Window::new(LARGE_BYTES_MAX / BYTES_PER_PERMIT);
+        Share { room, large, reading_much: Window::new(READING_MUCH_MAX) }
     }
 }
 
@@ -103,28 +102,6 @@ impl Drop for Counted<'_> {
         let Counted(backlog, bytes) = self;
         backlog.calls.fetch_sub(1, Ordering::Relaxed);
         backlog.bytes.fetch_sub(*bytes, Ordering::Relaxed);
-    }
-}
-
-struct Permits {
-    free: Arc<Semaphore>,
-    all: usize,
-}
-
-impl Permits {
-    fn new(all: usize) -> Permits {
-        Permits { free: Arc::new(Semaphore::new(all)), all }
-    }
-
-    #[cfg(test)]
-    fn taken(&self) -> usize {
-        self.all.saturating_sub(self.free.available_permits())
-    }
-
-    /// Who wants more than there are waits for all.
-    async fn take(&self, count: usize) -> OwnedSemaphorePermit {
-        let count = u32::try_from(count.min(self.all)).unwrap_or(u32::MAX);
-        self.free.clone().acquire_many_owned(count).await.expect("nobody closes it")
     }
 }
 
