@@ -12,6 +12,8 @@ mod members;
 mod program;
 mod proxy;
 
+#[path = "fleet/behind.rs"]
+mod behind;
 #[path = "fleet/identity.rs"]
 mod identity;
 #[path = "fleet/slow_clients.rs"]

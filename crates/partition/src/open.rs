@@ -6,6 +6,7 @@ mod settling;
 mod takeover;
 mod vacancy;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,11 +24,13 @@ use tracing::warn;
 use crate::assignment::{FromOwner, ToOwner};
 use crate::assignments::Assignments;
 use crate::error::ReadFailure;
+use crate::lag::{self, Unshown};
 use crate::leadership::{LeaderLease, Leadership, NotConfirmed};
 use crate::ownership::Ownership;
 use crate::records::identity_of;
 use crate::replica::Replica;
 use crate::role::{Authority, Confirmed, Role};
+use crate::sequencer::Gate;
 use crate::system::System;
 use crate::user_keys::UserKeys;
 pub use candidate::Candidate;
@@ -294,6 +297,28 @@ impl Store {
         self.keys.confirm().await.is_ok() && clock.now() <= late && !self.replica.is_behind()
     }
 
+    /// For how long this process has known of a published revision that it does not show, as that changes: in steps of half a second, up to
+    /// ten minutes. From [`LAGGING_TIME_MIN`](crate::LAGGING_TIME_MIN) on it owns nothing, and reads of the newest fail soon.
+    pub fn lag(&self) -> watch::Receiver<Duration> {
+        self.ownership.shared.lag.subscribe()
+    }
+
+    /// Keeps [`Store::lag`] up to date. Never completes.
+    pub async fn measure_lag(&self) -> Infallible {
+        let (Ownership { shared, opening, .. }, mut unshown) = (&self.ownership, Unshown::default());
+        loop {
+            let shown = if self.role.leads() { Revision::MAX } else { shared.published() };
+            let lag = unshown.look(self.role.published(), shown);
+            shared.lag.send_if_modified(|before| std::mem::replace(before, lag) != lag);
+            opening.world.clock.sleep(lag::LOOK_PAUSE).await;
+        }
+    }
+
+    /// Has every batch of user keys pass `gate` from now on. A second one is ignored.
+    pub fn admit_through(&self, gate: Arc<dyn Gate>) {
+        self.ownership.shared.turns.set_gate(gate);
+    }
+
     /// What feeds this process while it does not lead.
     pub fn replica(&self) -> Replica {
         self.replica.clone()
@@ -305,7 +330,7 @@ impl Store {
     }
 
     /// Owns partitions for the process that leads, as it says, until it says nothing more: `from_leader` ends; or until one
-    /// is not taken up because this process does not [keep up](Store::keeps_up). Must not be
+    /// is not taken up because this process does not [keep up](Store::keeps_up), or until it [lags](Store::lag). Must not be
     /// dropped before: what is owned is given back by the end.
     pub async fn own(
         &self,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 
 use base::{Shutdown, TaskKind};
@@ -14,6 +15,7 @@ use tracing::info;
 
 use crate::asking::{Asking, Line};
 use crate::assignment::{Before, FromOwner, Tenure, ToOwner};
+use crate::lag::LAGGING_TIME_MIN;
 use crate::open::Opening;
 use crate::replica::Replica;
 use crate::rooms::Rooms;
@@ -144,6 +146,8 @@ impl Ownership {
         // Taken away when no more tenures begin, and when none is left.
         let (mut alive, mut unsettled) = (Some(alive), Some(unsettled));
         let leaving = self.opening.world.supervisor.shutdown().child();
+        // What makes it lag most likely makes its batches slow, and all others wait for these.
+        let mut lags = pin!(self.lags());
         loop {
             let message = tokio::select! {
                 biased;
@@ -151,6 +155,10 @@ impl Ownership {
                 () = leaving.begun(), if alive.is_some() => {
                     alive = None;
                     self.recall_all(&recalls);
+                    continue;
+                }
+                () = &mut lags, if !leaving.has_begun() => {
+                    leaving.begin();
                     continue;
                 }
                 // Nothing is ever sent: it ends with the last tenure, and then with the last answer to a client.
@@ -202,6 +210,11 @@ impl Ownership {
         self.recall_all(&recalls);
         drop(alive);
         let _ = all_over.recv().await;
+    }
+
+    async fn lags(&self) {
+        // The sender lives as long as this does.
+        let _ = self.shared.lag.subscribe().wait_for(|lag| *lag >= LAGGING_TIME_MIN).await;
     }
 
     fn recall_all(&self, recalls: &Recalls) {

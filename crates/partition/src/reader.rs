@@ -3,6 +3,7 @@
 mod extent;
 mod objects;
 mod scanned;
+mod turns;
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -22,6 +23,7 @@ use crate::state::{Rest, Shared};
 use crate::values::{Found, ReadClass};
 pub use extent::Extent;
 pub(crate) use scanned::KeptScans;
+pub(crate) use turns::ScanTurns;
 
 /// One look at the index takes at most this many keys, so that a long list holds writers up for well under a
 /// millisecond at a time.

@@ -33,10 +33,11 @@ use crate::state::{AtHand, Shared};
 use crate::traced::{Step, Traced};
 use crate::values::Found;
 pub use command::Detached;
-use command::may_change;
 pub(crate) use command::{Command, Done, Evaluated, Reply};
+use command::{EVENT_BYTES, event_bytes, may_change};
 pub(crate) use reach::{Reach, SendAgain};
 pub(crate) use turns::BatchTurns;
+pub use turns::{BatchKind, Gate};
 
 /// A batch takes at most this many transactions: enough to share an fsync among all that wait, few enough that the
 /// first of them does not wait long for the evaluation of the last.
@@ -172,6 +173,22 @@ impl Sequencer {
         }
     }
 
+    /// Each key that goes with its lease counts as a transaction: many of them are no large object.
+    fn txns_of(&self, command: &Command) -> usize {
+        match command {
+            Command::Txn(..) => 1,
+            Command::DeleteAttached(lease, count, _) => self.attached(*lease, *count).max(1),
+        }
+    }
+
+    /// About how many bytes the events of a command have.
+    fn event_bytes_of(&self, command: &Command) -> usize {
+        match command {
+            Command::Txn(txn, _) => event_bytes(txn),
+            Command::DeleteAttached(lease, count, _) => self.attached(*lease, *count) * EVENT_BYTES,
+        }
+    }
+
     /// Carries the commands out as one batch, but for those that it has no room for after all: these are added to `later`. All are
     /// when the partition is recalled before their turn.
     async fn commit(&mut self, mut commands: Vec<Command>, later: &mut Vec<Command>) -> Result<(), Failure> {
@@ -179,6 +196,8 @@ impl Sequencer {
         commands.retain(|command| !command.is_abandoned());
         let Some((held, commands)) = self.hold_for(commands).await else { return Ok(()) };
         let (shared, bytes) = (self.shared.clone(), commands.iter().map(|command| self.weigh(command)).sum());
+        let txns = commands.iter().map(|command| self.txns_of(command)).sum();
+        let event_bytes = || commands.iter().map(|command| self.event_bytes_of(command)).sum();
         let turn = tokio::select! {
             biased;
             // First: the leader is not to wait for a batch whose turn has come in the same moment.
@@ -186,7 +205,7 @@ impl Sequencer {
                 later.extend(commands);
                 return Ok(());
             }
-            turn = shared.turns.take(commands.len(), bytes) => turn,
+            turn = shared.turns.take(txns, bytes, event_bytes) => turn,
         };
         let Some(turn) = turn else { return self.commit_held(commands, held, later).await };
         turn.run(Box::pin(self.commit_held(commands, held, later)), shared.turns.lapse()).await

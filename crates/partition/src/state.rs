@@ -24,7 +24,7 @@ use crate::index::Index;
 use crate::open::BatchLimits;
 use crate::pins::{Pin, Pins};
 use crate::previous::PreviousVersions;
-use crate::reader::KeptScans;
+use crate::reader::{KeptScans, ScanTurns};
 use crate::reclaim::RECLAIMING_AT_ONCE_MAX;
 use crate::records::newest_slot;
 use crate::sequencer::BatchTurns;
@@ -66,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) previous: PreviousVersions,
     pub(crate) rests: Rests,
     pub(crate) scans: KeptScans,
+    pub(crate) scan_turns: Arc<ScanTurns>,
     pub(crate) step_ends: StepEnds,
     pub(crate) log_ends: LogEnds,
     /// A permit for each partition that is being reclaimed.
@@ -84,6 +85,8 @@ pub(crate) struct Shared {
     /// The published revision that every follower was told of.
     told: watch::Sender<Revision>,
     compacted: Compacted,
+    /// See [`crate::Store::lag`].
+    pub(crate) lag: watch::Sender<Duration>,
     /// What this process has begun as an owner that does not lead.
     pub(crate) begun: Begun,
     /// Locked before `state`; replaced as a whole, so that nobody is called under the lock.
@@ -208,6 +211,7 @@ impl Shared {
             space,
             batch,
             values,
+            scan_turns: Arc::new(ScanTurns::new(clock.clone())),
             turns: BatchTurns::new(batch.bytes_max, clock),
             pins: Arc::default(),
             previous: PreviousVersions::default(),
@@ -223,6 +227,7 @@ impl Shared {
             newest: AtomicI64::new(published.get()),
             told: watch::Sender::new(published),
             compacted,
+            lag: watch::Sender::default(),
             begun: Begun::default(),
             followers: Mutex::new(Arc::new([])),
         }

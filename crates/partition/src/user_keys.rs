@@ -3,7 +3,7 @@ mod leases;
 
 use std::sync::Arc;
 
-use base::{Clock, PlantedBug, is_planted};
+use base::{Clock, PlantedBug, before, is_planted};
 use bytes::Bytes;
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
@@ -17,6 +17,7 @@ use crate::assignments::Assignments;
 use crate::commands::Commands;
 use crate::error::{ReadFailure, TxnFailure};
 use crate::events::EventsPage;
+use crate::lag::{LAGGING_READ_TIME_MAX, LAGGING_TIME_MIN};
 use crate::leadership::{Leadership, NotConfirmed};
 use crate::outcome::TxnOutcome;
 use crate::ownership::Owned;
@@ -46,6 +47,8 @@ pub struct Waiting {
     pub txns: usize,
     /// About how many bytes those take, and those that are being committed, in pieces of 1 KiB.
     pub bytes: usize,
+    /// Batches that wait for their turns, or at the [`Gate`](crate::Gate).
+    pub batches: usize,
 }
 
 /// A handle on all user keys, whose partitions this process owns when it leads. Cheap to clone.
@@ -199,6 +202,7 @@ impl UserKeys {
     pub fn waiting(&self) -> Waiting {
         Waiting {
             txns: self.commands.waiting(),
+            batches: self.shared.turns.waiting(),
             bytes: ROOM_PERMITS.saturating_sub(self.room.available_permits()) * ROOM_BYTES_PER_PERMIT,
         }
     }
@@ -281,6 +285,16 @@ impl UserKeys {
             self.leadership.confirm().await?;
             return self.arrived(newest).await;
         }
+        if *self.shared.lag.borrow() >= LAGGING_TIME_MIN {
+            let (clock, confirming) = (self.clock.as_ref(), Box::pin(self.confirm_by_leader()));
+            return before(clock, clock.now() + LAGGING_READ_TIME_MAX, confirming)
+                .await
+                .ok_or(NotConfirmed::Behind)?;
+        }
+        self.confirm_by_leader().await
+    }
+
+    async fn confirm_by_leader(&self) -> Result<(), NotConfirmed> {
         let Confirmed { revision, compacted } = self.role.ask().await?;
         // Whoever was told of a compaction must find it here too.
         if let Some(compacted) = compacted {

@@ -148,7 +148,7 @@ table! {
         /// Users and roles changed since the request was checked; clients fetch a new token and try again.
         AuthOldRevision = InvalidArgument "etcdserver: revision of auth store is old",
 
-        /// Nobody leads, and the client asked to be told so rather than to wait.
+        /// Nobody leads, or this server stays far behind, and the client asked to be told so rather than to wait.
         NoLeader = Unavailable "etcdserver: no leader",
         /// Only the leader can do this, and the one asked is not it.
         NotLeader = FailedPrecondition "etcdserver: not leader",

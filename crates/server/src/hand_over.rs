@@ -27,7 +27,7 @@ impl HandOver {
     /// the last batches would have to read every log.
     pub(crate) fn start(
         store: Store,
-        feeds: Arc<Feeds>,
+        feeds: Option<Arc<Feeds>>,
         clock: Arc<dyn Clock>,
         supervisor: &Supervisor,
         drained: Shutdown,
@@ -35,11 +35,12 @@ impl HandOver {
         let (stopping, unneeded) = (supervisor.shutdown().clone(), Shutdown::new());
         let (kept, is_confirmed) = (Arc::new(unneeded.clone().begin_on_drop()), Arc::<AtomicBool>::default());
         let hand_over = HandOver { lead: Arc::downgrade(&kept), is_confirmed: is_confirmed.clone() };
+        let close_feeds = move || feeds.iter().for_each(|feeds| feeds.close());
         let handing_over = async move {
             stopping.begun().await;
             if store.system.leader_lease().is_none() || !*store.leading().borrow() {
                 // Nobody waits for this server: it takes calls to the last.
-                feeds.close();
+                close_feeds();
                 return std::future::pending().await;
             }
             drop(kept);
@@ -48,7 +49,7 @@ impl HandOver {
             let confirmed = before(clock.as_ref(), late, store.keys.confirm()).await;
             is_confirmed.store(confirmed == Some(Ok(())), Ordering::SeqCst);
             store.system.give_up();
-            feeds.close();
+            close_feeds();
         };
         supervisor.spawn("hand-over", TaskKind::Essential, async move {
             // A store that nobody holds is given up by itself.

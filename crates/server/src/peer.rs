@@ -20,6 +20,7 @@ mod protocol;
 pub(crate) mod remote;
 pub(crate) mod service;
 mod standing;
+mod throttle;
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -28,6 +29,7 @@ use std::time::Duration;
 use base::{Clock, Shutdown, Supervisor, TaskKind};
 use engine::Engine;
 use fleet::{LinkSettings, Member, Members, Peer, Secure};
+use futures_util::future::join4;
 use layout::log::Incarnation;
 use model::Revision;
 use parking_lot::Mutex;
@@ -47,6 +49,7 @@ use owners::Owners;
 use packed::Packing;
 pub(crate) use standing::Leaderless;
 use standing::{Route, Standing};
+use throttle::{LeadersGate, Throttle};
 
 /// How long a server that stops looks for a leader, for the calls that are still under way: another one that was asked to
 /// stop is replaced within less. Well below the time after which connections are cut.
@@ -97,6 +100,7 @@ pub(crate) struct Peers {
     /// When this process began to lead.
     leads_since: OnceLock<Duration>,
     pub(crate) feeds: Arc<Feeds>,
+    pub(crate) throttle: Arc<Throttle>,
     pub(crate) owners: Arc<Owners>,
     /// Whether partitions can have other owners than the leader.
     spreads: bool,
@@ -169,7 +173,17 @@ impl Peers {
         supervisor.spawn("questions", TaskKind::Essential, asking);
         store.ask_through(Arc::new(ask::Leader { asks }));
 
-        let feeds = Arc::new(Feeds::default());
+        let throttle = Arc::new(Throttle::new(clock.clone(), shutdown.clone()));
+        let gate = LeadersGate {
+            here: throttle.clone(),
+            is_throttled: Arc::default(),
+            standing: standing.clone(),
+            cluster_id,
+        };
+        let is_throttled = gate.is_throttled.clone();
+        store.admit_through(Arc::new(gate));
+
+        let feeds = Arc::new(Feeds::new(throttle.clone(), clock.clone()));
         store.keys.follow(feeds.clone());
         store.system.follow(feeds.clone());
         let following = follow::Following {
@@ -193,20 +207,11 @@ impl Peers {
         if spreads {
             let (store, clock, own) = (store.clone(), clock.clone(), own.clone());
             let (asks, drained) = (metrics.revision_asks.clone(), drained.clone());
-            let owning = own::Owning { store, link, clock, cluster_id, own, asks, drained };
+            let owning = own::Owning { store, link, clock, cluster_id, own, asks, is_throttled, drained };
             supervisor.spawn("owning", TaskKind::Essential, owning.run(shutdown.clone()));
         }
 
-        let (sender, leaderless) = watch::channel(Leaderless::default());
-        let blindness =
-            standing.clone().look_for_blindness(fleet.leader_lease, store.keys.log_reached(), sender.clone());
-        let silence = standing.clone().look_for_silence(fleet.leader_lease, held_up, sender);
-        let shut = shutdown.clone();
-        let silence = async move {
-            let _ = shut.or(async { tokio::join!(silence, blindness) }).await;
-        };
-        supervisor.spawn("leaderless", TaskKind::Essential, silence);
-
+        let leaderless = look_for_leaderless(&standing, store, fleet.leader_lease, held_up, &supervisor);
         let members = Mutex::new(Members::new(fleet.leader_lease));
         let peers = Arc::new(Peers {
             own,
@@ -217,6 +222,7 @@ impl Peers {
             members,
             leads_since: OnceLock::new(),
             feeds,
+            throttle,
             owners,
             spreads,
             keys: store.keys.clone(),
@@ -335,6 +341,25 @@ pub(crate) struct Outgoing {
     packing: Packing,
     share: forward::Share,
     questions: ask::Streams,
+}
+
+/// Whether this process takes it that nobody leads, as it changes.
+fn look_for_leaderless(
+    standing: &Standing,
+    store: &Store,
+    lease: Duration,
+    held_up: watch::Receiver<bool>,
+    supervisor: &Supervisor,
+) -> watch::Receiver<Leaderless> {
+    let (sender, leaderless) = watch::channel(Leaderless::default());
+    let blindness = standing.clone().look_for_blindness(lease, store.keys.log_reached(), sender.clone());
+    let lag = standing.clone().look_for_lag(store.lag(), sender.clone());
+    let silence = standing.clone().look_for_silence(lease, held_up, sender);
+    let (store, shutdown) = (store.clone(), supervisor.shutdown().clone());
+    supervisor.spawn("leaderless", TaskKind::Essential, async move {
+        let _ = shutdown.or(join4(silence, blindness, lag, store.measure_lag())).await;
+    });
+    leaderless
 }
 
 /// Given some time after this process was asked to stop, or when no call is under way any more.

@@ -119,7 +119,7 @@ impl Server {
             let scrubbing = scrubber.run(config.scrub_bytes_per_sec, clock.clone(), until);
             supervisor.spawn("scrub", TaskKind::Essential, scrubbing);
         }
-        let feeds = peers.as_ref().map(|peers| peers.feeds.clone()).unwrap_or_default();
+        let feeds = peers.as_ref().map(|peers| peers.feeds.clone());
         let backend = Arc::new(Backend {
             hand_over: HandOver::start(store.clone(), feeds, clock.clone(), &supervisor, drained.clone()),
             store,

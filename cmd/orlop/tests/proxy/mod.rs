@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use base::{Clock, SystemClock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,10 +23,16 @@ pub struct Proxy {
     /// Where it is reached.
     pub address: String,
     network: watch::Sender<Network>,
-    /// Whether what comes back from the target vanishes.
-    is_deaf: Arc<AtomicBool>,
+    answers: Arc<Way>,
     /// Where new connections go, if anywhere.
     target: watch::Sender<Option<String>>,
+}
+
+/// What becomes of the bytes in one direction.
+#[derive(Default)]
+struct Way {
+    vanish: AtomicBool,
+    trickle: AtomicBool,
 }
 
 /// What becomes of bytes.
@@ -43,9 +51,9 @@ impl Proxy {
         let address = listener.local_addr().unwrap().to_string();
         let (network, state) = watch::channel(Network::Whole(0));
         let (target, targets) = watch::channel(Some(target));
-        let is_deaf = Arc::<AtomicBool>::default();
-        tokio::task::spawn(accept(listener, targets, state, is_deaf.clone()));
-        Proxy { address, network, is_deaf, target }
+        let answers = Arc::<Way>::default();
+        tokio::task::spawn(accept(listener, targets, state, answers.clone()));
+        Proxy { address, network, answers, target }
     }
 
     /// From now on only those get through who are connected already.
@@ -65,13 +73,18 @@ impl Proxy {
 
     /// From now on requests arrive, and answers do not.
     pub fn lose_answers(&self) {
-        self.is_deaf.store(true, Ordering::SeqCst);
+        self.answers.vanish.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether answers come with 200 KB a second at most.
+    pub fn set_slow(&self, is_slow: bool) {
+        self.answers.trickle.store(is_slow, Ordering::SeqCst);
     }
 
     /// New connections work again; the old ones are broken.
     pub fn heal(&self, times: u64) {
         self.network.send_replace(Network::Whole(times));
-        self.is_deaf.store(false, Ordering::SeqCst);
+        self.answers.vanish.store(false, Ordering::SeqCst);
     }
 }
 
@@ -90,20 +103,15 @@ async fn accept(
     listener: TcpListener,
     targets: watch::Receiver<Option<String>>,
     network: watch::Receiver<Network>,
-    is_deaf: Arc<AtomicBool>,
+    answers: Arc<Way>,
 ) {
     while let Ok((near, _)) = listener.accept().await {
         let Some(target) = targets.borrow().clone() else { continue };
-        tokio::task::spawn(connect(near, target, network.clone(), is_deaf.clone()));
+        tokio::task::spawn(connect(near, target, network.clone(), answers.clone()));
     }
 }
 
-async fn connect(
-    near: TcpStream,
-    target: String,
-    mut network: watch::Receiver<Network>,
-    is_deaf: Arc<AtomicBool>,
-) {
+async fn connect(near: TcpStream, target: String, mut network: watch::Receiver<Network>, answers: Arc<Way>) {
     // A connection that is made while the network is cut comes about when it is healed, if anybody still waits.
     let Ok(whole) = network.wait_for(|network| *network != Network::Cut).await.map(|network| *network) else {
         return;
@@ -111,10 +119,11 @@ async fn connect(
     let Ok(far) = TcpStream::connect(&target).await else { return };
     let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
     let is_another = move |now: &Network| *now != whole && *now != Network::Cut;
+    let requests = Way::default();
     let both = async {
         tokio::select! {
-            () = pass(near_in, far_out, network.clone(), None) => {}
-            () = pass(far_in, near_out, network.clone(), Some(&is_deaf)) => {}
+            () = pass(near_in, far_out, network.clone(), &requests) => {}
+            () = pass(far_in, near_out, network.clone(), &answers) => {}
         }
     };
     let mut healed = network.clone();
@@ -129,7 +138,7 @@ async fn pass(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     mut network: watch::Receiver<Network>,
-    is_deaf: Option<&AtomicBool>,
+    bytes: &Way,
 ) {
     let mut buffer = vec![0; 64 << 10];
     loop {
@@ -144,10 +153,12 @@ async fn pass(
         };
         match read {
             // Nothing that comes behind it arrives either.
-            Ok(1..) if is_deaf.is_some_and(|is_deaf| is_deaf.load(Ordering::SeqCst)) => {
-                std::future::pending().await
+            Ok(1..) if bytes.vanish.load(Ordering::SeqCst) => std::future::pending().await,
+            Ok(length @ 1..) if to.write_all(&buffer[..length]).await.is_ok() => {
+                if bytes.trickle.load(Ordering::SeqCst) {
+                    SystemClock.sleep(Duration::from_micros(5 * length as u64)).await;
+                }
             }
-            Ok(length @ 1..) if to.write_all(&buffer[..length]).await.is_ok() => {}
             _ => return,
         }
     }

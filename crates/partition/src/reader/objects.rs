@@ -1,5 +1,7 @@
 //! A state that the index has forgotten, as the object records tell it. In a busy store that is each list which takes some seconds.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use engine::{Direction, KeySpan, Scan, Snapshot};
 use layout::object::{Object, meta_of};
@@ -30,8 +32,8 @@ impl View {
     pub(super) async fn count_in_engine(&self, range: &KeyRange) -> Result<usize, ReadFailure> {
         let (mut count, mut rest) = (0, Some(range.clone()));
         while let Some(range) = rest {
-            let snapshot = self.shared.engine.snapshot().await?;
-            let scanned = self.scan(snapshot.as_ref(), &range, ALL_KEYS.keys_max).await?;
+            let snapshot: Arc<dyn Snapshot> = self.shared.engine.snapshot().await?.into();
+            let scanned = self.scan(&snapshot, &range, ALL_KEYS.keys_max).await?;
             let doubtful = self.not_living_on(&scanned.versions);
             let (live, _) = self.live_versions(snapshot.as_ref(), &doubtful, ALL_KEYS).await?;
             count += scanned.versions.len() - doubtful.len() + live.len();
@@ -64,7 +66,7 @@ impl View {
         range: &KeyRange,
         limits: ChunkLimits,
     ) -> Result<Page, ReadFailure> {
-        let snapshot = self.shared.engine.snapshot().await?;
+        let snapshot: Arc<dyn Snapshot> = self.shared.engine.snapshot().await?.into();
         if let Some(scanned) = self.shared.scans.take(self.revision, range) {
             match self.page_of(snapshot.as_ref(), scanned, range, limits).await {
                 // A deletion may have been reclaimed since, whatever is pinned. That looks like a value that is gone.
@@ -72,7 +74,7 @@ impl View {
                 page => return page,
             }
         }
-        let scanned = self.scan(snapshot.as_ref(), range, limits.keys_max).await?;
+        let scanned = self.scan(&snapshot, range, limits.keys_max).await?;
         self.page_of(snapshot.as_ref(), scanned, range, limits).await
     }
 
@@ -93,14 +95,14 @@ impl View {
     /// The beginning of `range`: as a rule more than `keys_wanted`, and maybe nothing.
     async fn scan(
         &self,
-        snapshot: &dyn Snapshot,
+        snapshot: &Arc<dyn Snapshot>,
         range: &KeyRange,
         keys_wanted: usize,
     ) -> Result<Scanned, ReadFailure> {
         let scanned = self.versions_in(snapshot, range, keys_wanted).await;
         // Read last in the same snapshot: below the compacted revision, versions may have been missing above.
-        match self.shared.values.compacted_in(snapshot).await? {
-            Some(compacted) if self.revision < compacted && !self.is_held_in(snapshot).await? => {
+        match self.shared.values.compacted_in(snapshot.as_ref()).await? {
+            Some(compacted) if self.revision < compacted && !self.is_held_in(snapshot.as_ref()).await? => {
                 Err(ReadFailure::Compacted(compacted))
             }
             _ => scanned,
@@ -116,21 +118,21 @@ impl View {
     /// The versions as the object records tell them: of each key the newest that is not above the revision.
     async fn versions_in(
         &self,
-        snapshot: &dyn Snapshot,
+        snapshot: &Arc<dyn Snapshot>,
         range: &KeyRange,
         keys_wanted: usize,
     ) -> Result<Scanned, ReadFailure> {
         if range.is_single()
             && let Ok(key) = Key::new(range.start().clone())
         {
-            let versions = self.newest_version(snapshot, &key).await?.into_iter().collect();
+            let versions = self.newest_version(snapshot.as_ref(), &key).await?.into_iter().collect();
             return Ok(Scanned { range: range.clone(), until: None, versions });
         }
         let span = self.shared.space.object_span(range);
         let records_max =
             keys_wanted.saturating_mul(RECORDS_PER_KEY).clamp(RECORDS_PER_STEP_MIN, RECORDS_PER_STEP_MAX);
-        let page =
-            snapshot.scan(&Scan { values: false, ..Scan::forward(span, records_max, usize::MAX) }).await?;
+        let scan = Scan { values: false, ..Scan::forward(span, records_max, usize::MAX) };
+        let page = self.shared.scan_turns.clone().scan(snapshot.clone(), scan).await?;
         let mut versions: Vec<Version> = Vec::new();
         for (object_key, _) in page.records {
             let (key, revision) = self.shared.space.decode_object_key(&object_key)?;
@@ -145,7 +147,8 @@ impl View {
             versions.push(Version { key, revision, object_key });
         }
         // The last key's versions may go on in the next step.
-        let until = if page.next.is_none() { None } else { self.split_key(snapshot, &mut versions).await? };
+        let until =
+            if page.next.is_none() { None } else { self.split_key(snapshot.as_ref(), &mut versions).await? };
         versions.retain(|version| version.revision <= self.revision);
         Ok(Scanned { range: range.clone(), until, versions })
     }

@@ -2,7 +2,7 @@
 
 use base::{PlantedBug, is_planted};
 use layout::system::Alarm;
-use model::{Key, LeaseId, Op, PutLease, Revision, Txn};
+use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::error::TxnFailure;
@@ -12,6 +12,8 @@ use crate::values::Found;
 
 /// Of the length of a key, so much counts as one change more.
 const KEY_BYTES_PER_CHANGE: usize = 128;
+/// An event beside its value, with a key of Kubernetes.
+pub(super) const EVENT_BYTES: usize = 100;
 
 /// What the sequencer is asked to do.
 pub(crate) enum Command {
@@ -125,6 +127,17 @@ pub(super) fn may_change(txn: &Txn) -> bool {
         Op::Put(_) | Op::Delete(_) => true,
         Op::Txn(nested) => may_change(nested),
     })
+}
+
+/// About how many bytes the events of the larger branch have. A range that is deleted counts as one key.
+pub(super) fn event_bytes(txn: &Txn) -> usize {
+    let of_op = |op: &Op| match op {
+        Op::Range(_) => 0,
+        Op::Put(PutOp { value: PutValue::Set(value), .. }) => EVENT_BYTES + value.len(),
+        Op::Put(_) | Op::Delete(_) => EVENT_BYTES,
+        Op::Txn(nested) => event_bytes(nested),
+    };
+    usize::max(txn.success.iter().map(of_op).sum(), txn.failure.iter().map(of_op).sum())
 }
 
 /// As in etcd: without space nothing is put, and with damage nothing is changed.

@@ -3,12 +3,15 @@
 //! Batches that are committed at the same time are late together. So are heartbeats, and all that has a higher revision: that is why a batch
 //! waits before it takes any.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use base::{Clock, Turn, Window};
+use futures_util::future::OptionFuture;
 
-/// The batches of a class that are under way hold as much as so many full ones. Where TiKV is the limit, twice as many wrote no
+/// The batches of a kind that are under way hold as much as so many full ones. Where TiKV is the limit, twice as many wrote no
 /// more, and small writes waited twice as long.
 const FULL_BATCHES_MAX: usize = 4;
 /// For how long a batch counts as under way: as long as a request to TiKV may take. Then it most likely waits for a region.
@@ -20,13 +23,47 @@ const MEDIUM_TXN_BYTES: usize = 2 << 10;
 /// And from here on they are large: more than a pod or a node.
 const LARGE_TXN_BYTES: usize = 64 << 10;
 
-/// See the module. The class of a batch goes by the mean size of its transactions. If it went by its bytes, node leases that have piled up once would
-/// wait among the largest objects, and pile up again meanwhile.
+/// Which batches wait behind one another. It goes by the mean size of the transactions. If it went by their sum, node leases that have piled up
+/// once would wait among the largest objects, and pile up again meanwhile.
+///
+/// The numbers are part of the servers' protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchKind {
+    /// Of few bytes in all.
+    Light = 0,
+    /// Of objects as node leases and events.
+    SmallObjects = 1,
+    /// Of objects as pods and nodes.
+    MediumObjects = 2,
+    /// Of larger ones.
+    LargeObjects = 3,
+}
+
+impl BatchKind {
+    /// By their numbers.
+    pub const ALL: [BatchKind; 4] =
+        [Self::Light, Self::SmallObjects, Self::MediumObjects, Self::LargeObjects];
+}
+
+/// Holds batches back while more is written than the fleet can take (ADR 0047). It decides nothing but when.
+#[async_trait]
+pub trait Gate: Send + Sync + 'static {
+    /// Whether batches pass without asking. Called for each: must not wait.
+    fn is_open(&self) -> bool;
+
+    /// Completes when a batch may be written whose events have about so many bytes. Cancel-safe. It holds its logs and has no revisions: this must not
+    /// wait for another one to be done.
+    async fn admit(&self, kind: BatchKind, bytes: usize);
+}
+
+/// See the module.
 pub(crate) struct BatchTurns {
     small: Window,
     medium: Window,
     large: Window,
     bytes_min: usize,
+    gate: OnceLock<Arc<dyn Gate>>,
+    waiting: AtomicUsize,
     clock: Arc<dyn Clock>,
 }
 
@@ -39,28 +76,65 @@ impl BatchTurns {
             medium: window(),
             large: window(),
             bytes_min: full_bytes / SMALL_BATCH_PART,
+            gate: OnceLock::new(),
+            waiting: AtomicUsize::new(0),
             clock,
         }
     }
 
-    /// Waits for the turn of a batch with so many transactions and bytes, if it needs one. Cancel-safe.
+    /// The first one stays.
+    pub(crate) fn set_gate(&self, gate: Arc<dyn Gate>) {
+        self.gate.get_or_init(|| gate);
+    }
+
+    /// How many batches wait for a turn, or at the gate.
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the turn of a batch with so many transactions and bytes, if it needs one, and at the gate. Cancel-safe.
     ///
     /// For who holds all logs of the batch: nobody who has a turn may wait for somebody who has none.
-    pub(super) async fn take(&self, txns: usize, bytes: usize) -> Option<Turn> {
-        if bytes < self.bytes_min {
-            return None;
-        }
-        let window = match bytes.checked_div(txns)? {
-            ..MEDIUM_TXN_BYTES => &self.small,
-            MEDIUM_TXN_BYTES..LARGE_TXN_BYTES => &self.medium,
-            LARGE_TXN_BYTES.. => &self.large,
+    pub(super) async fn take(
+        &self,
+        txns: usize,
+        bytes: usize,
+        event_bytes: impl FnOnce() -> usize,
+    ) -> Option<Turn> {
+        let (kind, window) = match bytes.checked_div(txns)? {
+            _ if bytes < self.bytes_min => (BatchKind::Light, None),
+            ..MEDIUM_TXN_BYTES => (BatchKind::SmallObjects, Some(&self.small)),
+            MEDIUM_TXN_BYTES..LARGE_TXN_BYTES => (BatchKind::MediumObjects, Some(&self.medium)),
+            LARGE_TXN_BYTES.. => (BatchKind::LargeObjects, Some(&self.large)),
         };
-        Some(window.take(bytes).await)
+        let _waits = Counted::among(&self.waiting);
+        let turn = OptionFuture::from(window.map(|window| window.take(bytes))).await;
+        // Last: else all would pass that waited for a turn when it closed.
+        if let Some(gate) = self.gate.get().filter(|gate| !gate.is_open()) {
+            gate.admit(kind, event_bytes()).await;
+        }
+        turn
     }
 
     /// Completes when a turn is over that begins now.
     pub(super) async fn lapse(&self) {
         self.clock.sleep(BATCH_TURN_TIME_MAX).await;
+    }
+}
+
+/// One of a count, until it is dropped.
+struct Counted<'a>(&'a AtomicUsize);
+
+impl Counted<'_> {
+    fn among(count: &AtomicUsize) -> Counted<'_> {
+        count.fetch_add(1, Ordering::Relaxed);
+        Counted(count)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -72,14 +146,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_class_has_its_own_room_and_a_small_batch_needs_none() {
+    fn each_kind_has_its_own_room_and_a_small_batch_needs_none() {
         const FULL: usize = 512 << 10;
         let (turns, mut under_way) = (BatchTurns::new(FULL, Arc::new(ManualClock::default())), Vec::new());
         for txn_bytes in [700, 8_000, FULL] {
-            let next = || turns.take(FULL / txn_bytes, FULL).now_or_never();
+            let next = || turns.take(FULL / txn_bytes, FULL, || 0).now_or_never();
             under_way.extend((0..FULL_BATCHES_MAX).map(|_| next().unwrap()));
             assert!(next().is_none());
         }
-        assert!(turns.take(10, 7_000).now_or_never().is_some());
+        assert!(turns.take(10, 7_000, || 0).now_or_never().is_some());
     }
 }

@@ -329,7 +329,7 @@ async fn leader_on(clock: Arc<ManualClock>) -> Store {
 }
 
 /// A way to this engine, on which time passes as the clock says.
-fn way_to(engine: Arc<MemoryEngine>, clock: &Arc<ManualClock>) -> Arc<FaultEngine> {
+pub fn way_to(engine: Arc<MemoryEngine>, clock: &Arc<ManualClock>) -> Arc<FaultEngine> {
     let clock = clock.clone();
     let delay = move |length| -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let clock = clock.clone();

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base::ManualClock;
+use futures_util::FutureExt;
 use layout::log::Epoch;
 use model::{EventBatch, KeyRange, LeaseId, ReadRevision, Revision};
 use parking_lot::Mutex;
 use partition::{
-    Applied, Authority, Before, Confirmed, Follower, FromOwner, Grant, INDEX_CHECK, NotConfirmed,
-    ReadFailure, Replica, Settings, SystemFailure, Tenure, ToOwner, TxnFailure, UserKeys,
+    Applied, Authority, Before, Confirmed, Follower, FromOwner, Grant, INDEX_CHECK, LAGGING_TIME_MIN,
+    NotConfirmed, ReadFailure, Replica, Settings, SystemFailure, Tenure, ToOwner, TxnFailure, UserKeys,
 };
 use proptest::prelude::*;
 use tokio::sync::mpsc;
@@ -19,6 +21,7 @@ use tokio::sync::mpsc;
 use crate::common::{Machine, USER, forgetful, put, retentive, settle};
 use crate::histories::{any_settings, any_write, delete_range, range_of, split, write};
 use crate::model::{History, Write};
+use crate::owners::pass;
 
 /// What the owner sent and the follower has not received.
 #[derive(Default)]
@@ -225,6 +228,40 @@ async fn a_read_at_a_follower_that_hears_nothing_fails_in_time() {
     owner.put("a", "1").await;
     let behind = partition.view(ReadRevision::Latest).await.map(drop).unwrap_err();
     assert_eq!(behind, ReadFailure::Unavailable(NotConfirmed::Behind.to_string()));
+}
+
+#[tokio::test]
+async fn a_follower_that_lags_owns_nothing_and_lets_no_read_wait_for_long() {
+    let (owner, clock) = (Machine::start(retentive()).await, Arc::<ManualClock>::default());
+    let (follower, _candidate) = owner.follower_by(clock.clone(), 2).await;
+    let (store, wire, moment) = (&follower.store, Wire::from(&owner), Duration::from_millis(500));
+    ask(&follower, &owner);
+    let ((_says, from_leader), (to_leader, _hears)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let mut owning = std::pin::pin!(store.own(from_leader, to_leader));
+    let read_in_a_moment = async || {
+        let mut read = std::pin::pin!(store.keys.confirm());
+        assert!((&mut read).now_or_never().is_none());
+        pass(&clock, moment).await;
+        read.now_or_never()
+    };
+    let test = async {
+        owner.put("a", "1").await;
+        assert_eq!(read_in_a_moment().await, None);
+        clock.advance(10 * LAGGING_TIME_MIN);
+        settle().await;
+        assert!((&mut owning).now_or_never().is_none(), "it has only slept");
+        pass(&clock, LAGGING_TIME_MIN).await;
+        assert!(owning.now_or_never().is_some());
+        assert_eq!(read_in_a_moment().await, Some(Err(NotConfirmed::Behind)));
+        arrive(&store.replica(), &wire).await;
+        store.keys.confirm().await.unwrap();
+        pass(&clock, moment).await;
+        assert_eq!(*store.lag().borrow(), Duration::ZERO);
+    };
+    tokio::select! {
+        never = store.measure_lag() => match never {},
+        () = test => {}
+    }
 }
 
 #[tokio::test]

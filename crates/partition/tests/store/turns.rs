@@ -4,14 +4,19 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use base::ManualClock;
+use engine::MemoryEngine;
+use engine::fault::ReadFault;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use layout::map::PartitionMap;
 use model::{KeyRange, Op, RangeOp, ReadRevision, Txn};
-use partition::{BatchLimits, ChunkLimits, Settings};
+use partition::{BatchKind, BatchLimits, ChunkLimits, Gate, Settings, Store};
+use tokio::sync::{mpsc, oneshot};
 
-use crate::common::{Machine, forgetful, key, retentive, settle};
+use crate::common::{Machine, forgetful, key, put, retentive, settle};
+use crate::owners::{way_to, world};
 
 const LARGE_BYTES: usize = 100_000;
 
@@ -92,4 +97,56 @@ async fn large_reads_of_clients_are_bulk_unless_they_answer_a_transaction() {
     view.chunk(&all, ChunkLimits { keys_max: 1, bytes_max: 1, keys_only: false }).await.unwrap();
     keys.events(from, &all).await.unwrap();
     assert_eq!(machine.engine.take_bulk_bytes() / LARGE_BYTES, 3);
+}
+
+/// Tells the test of each batch, which passes when the sender is dropped.
+struct Closed(mpsc::UnboundedSender<(BatchKind, usize, oneshot::Sender<()>)>);
+
+#[async_trait]
+impl Gate for Closed {
+    fn is_open(&self) -> bool {
+        self.0.is_closed()
+    }
+
+    async fn admit(&self, kind: BatchKind, bytes: usize) {
+        let (holds, admitted) = oneshot::channel();
+        self.0.send((kind, bytes, holds)).unwrap();
+        admitted.await.unwrap_err();
+    }
+}
+
+#[tokio::test]
+async fn a_batch_waits_at_the_gate_without_revisions() {
+    let (machine, large) = (Machine::start_by(Arc::default(), narrow(&["b"])).await, large());
+    let (gate, mut asked) = mpsc::unbounded_channel();
+    machine.store.admit_through(Arc::new(Closed(gate)));
+    let (late, ()) = tokio::join!(machine.put("a", &large), async {
+        let (kind, bytes, _holds) = asked.recv().await.unwrap();
+        assert_eq!(
+            (kind, bytes, machine.store.keys.waiting().batches),
+            (BatchKind::LargeObjects, LARGE_BYTES + 100, 1)
+        );
+        drop(asked);
+        assert_eq!(machine.put("b", "passes").await.get(), 2);
+    });
+    assert_eq!((late.get(), machine.store.keys.waiting().batches), (3, 0));
+}
+
+#[tokio::test]
+async fn a_scan_of_an_old_state_waits_for_four_others_until_their_turns_lapse_polled_or_not() {
+    let (clock, all) = (Arc::<ManualClock>::default(), KeyRange::all());
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let keys = Store::open(world(engine.clone(), clock.clone(), 1), forgetful()).await.unwrap().keys;
+    let old = keys.txn(put("a", "1")).await.unwrap().revision;
+    for _ in 0..3 {
+        keys.txn(put("b", "1")).await.unwrap();
+    }
+    let view = keys.view(ReadRevision::At(old)).await.unwrap();
+    settle().await;
+    // A snapshot, and a scan that hangs.
+    engine.script_reads([ReadFault::Pass, ReadFault::Delay(Duration::from_secs(60))].repeat(4));
+    let mut counts = [(); 5].map(|()| Box::pin(view.count(&all)));
+    assert!(counts.iter_mut().all(|count| count.now_or_never().is_none()));
+    clock.advance(Duration::from_secs(1));
+    assert_eq!((&mut counts[4]).await, Ok(1));
 }

@@ -55,6 +55,10 @@ impl Check {
 
 /// Said at once, without the time in which there may be one again.
 fn no_leader(backend: &Backend) -> String {
+    if backend.peers.as_ref().is_some_and(|peers| peers.leaderless().borrow().is_stale()) {
+        let lag = *backend.store.lag().borrow();
+        return format!("no leader: this server is {lag:?} behind it");
+    }
     let trouble = backend.peers.as_ref().map(|peers| peers.standing.link.trouble());
     format!("no leader: {}", trouble.unwrap_or_default())
 }

@@ -22,6 +22,9 @@ pub(crate) struct FleetMetrics {
     pub(super) followers: Gauge,
     pub(super) partitions_owned: Gauge,
     pub(super) lag_revisions: Gauge,
+    pub(super) lag_secs: UnsignedGauge,
+    pub(super) write_limit: UnsignedGauge,
+    pub(super) batches_waiting: Gauge,
     /// Questions to the leader that it has not answered.
     pub(crate) questions_failed: Counter,
     /// Times that the log was read because the leader's stream did not have what was missing.
@@ -61,6 +64,9 @@ impl FleetMetrics {
             followers: Gauge::default(),
             partitions_owned: Gauge::default(),
             lag_revisions: Gauge::default(),
+            lag_secs: UnsignedGauge::default(),
+            write_limit: UnsignedGauge::default(),
+            batches_waiting: Gauge::default(),
             questions_failed: Counter::default(),
             log_reads: Counter::default(),
             heartbeats_failed: Counter::default(),
@@ -80,7 +86,16 @@ impl FleetMetrics {
         registry.register(name, help, metrics.round_trip_secs.clone());
         let help = "The term of the leader that is known: it grows with each change of leaders";
         registry.register("orlop_leader_term", help, metrics.term.clone());
+        let help = "For how many whole seconds this server has known of a published revision that it does not show, up to 600";
+        registry.register("orlop_replica_lag_seconds", help, metrics.lag_secs.clone());
+        let help = "What this server, which leads, lets the fleet write because most followers were behind; 0 without a limit";
+        registry.register("orlop_leader_write_limit_bytes_per_second", help, metrics.write_limit.clone());
         for (name, help, gauge) in [
+            (
+                "batches_waiting",
+                "Batches that wait for their turns at the engine, or for the leader's write limit",
+                &metrics.batches_waiting,
+            ),
             (
                 "members",
                 "Servers of the store that the leader hears from; 0 where this one does not lead",

@@ -189,6 +189,7 @@ impl FleetMetrics {
     pub(crate) fn refresh(&self, backend: &Backend) {
         self.term.set(backend.store.term());
         self.partitions_owned.set(signed(backend.store.keys.owned_count()));
+        self.batches_waiting.set(signed(backend.store.keys.waiting().batches));
         let Some(peers) = &backend.peers else {
             self.members.set(1);
             return;
@@ -199,6 +200,8 @@ impl FleetMetrics {
         self.followers.set(signed(peers.feeds.count()));
         let behind = peers.heard.behind(backend.store.keys.revision());
         self.lag_revisions.set(if leads { 0 } else { behind });
+        self.lag_secs.set(backend.store.lag().borrow().as_secs());
+        self.write_limit.set(peers.throttle.limit().unwrap_or(0));
         let (calls, bytes) = peers.backlog.calls_and_bytes();
         self.forwarding_calls.set(signed(calls));
         self.forwarding_bytes.set(signed(bytes));

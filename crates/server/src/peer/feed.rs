@@ -3,9 +3,13 @@
 //! The leader feeds a few members, who pass on what they hear to a few more each, and so on: what it sends does not grow with
 //! the fleet ([ADR 0021](../../../../docs/adr/0021-followers-pass-events-on.md)).
 
+mod meter;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
+use base::Clock;
 use fleet::Member;
 use layout::log::SystemChange;
 use model::{EventBatch, Revision};
@@ -16,6 +20,8 @@ use thiserror::Error;
 use tokio::sync::{Notify, watch};
 
 use super::convert::batch_to_wire;
+use super::throttle::{Congestion, Throttle};
+use meter::{Flow, Meter};
 
 /// What one follower was not sent yet weighs at most so much: then it is cut off, and has to catch up. Well above what is published at
 /// one stroke when a stuck batch ends, which would else cut all of them off. They share these bytes.
@@ -32,11 +38,13 @@ pub(super) const IN_VAIN_MAX: usize = 2;
 const ITEM_BYTES: usize = 64;
 
 /// All who follow this process.
-#[derive(Default)]
 pub(crate) struct Feeds {
     state: Mutex<State>,
     /// Whether this process follows somebody, and passes on what it hears.
     passes_on: watch::Sender<bool>,
+    /// Is told how those keep up who follow this process as the leader.
+    throttle: Arc<Throttle>,
+    clock: Arc<dyn Clock>,
 }
 
 #[derive(Default)]
@@ -45,6 +53,7 @@ struct State {
     /// How often somebody was sent to another one: to each of them in turn.
     sent_on: usize,
     is_closed: bool,
+    meter: Meter,
 }
 
 struct Shared {
@@ -55,10 +64,14 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    items: VecDeque<FollowResponse>,
+    /// Each with when it was handed in.
+    items: VecDeque<(FollowResponse, Duration)>,
     bytes: usize,
     /// Nothing comes behind the items.
     end: Option<FeedEnd>,
+    /// Since the last look of the meter.
+    handed_bytes: usize,
+    taken_bytes: usize,
 }
 
 /// Who wants to follow.
@@ -108,6 +121,10 @@ pub(crate) enum FeedEnd {
 pub(crate) struct PassesOn(Arc<Feeds>);
 
 impl Feeds {
+    pub(super) fn new(throttle: Arc<Throttle>, clock: Arc<dyn Clock>) -> Feeds {
+        Feeds { state: Mutex::default(), passes_on: watch::Sender::default(), throttle, clock }
+    }
+
     /// Feeds who wants to follow, or says who does.
     pub(crate) fn subscribe(self: &Arc<Feeds>, by: Subscriber) -> Subscribed {
         let mut state = self.state.lock();
@@ -153,19 +170,31 @@ impl Feeds {
 
     /// Hands an item to all; it is made only if there is anybody.
     pub(super) fn hand(&self, item: impl FnOnce() -> FollowResponse) {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         if state.feeds.is_empty() {
             return;
         }
+        let now = self.clock.now();
+        if state.meter.is_due(now)
+            && let Some(congestion) = state.measure(now)
+        {
+            self.throttle.note(congestion);
+        }
         let item = item();
         for feed in &state.feeds {
-            feed.queue.lock().push(item.clone());
+            feed.queue.lock().push(item.clone(), now);
             feed.filled.notify_one();
         }
     }
 }
 
 impl State {
+    fn measure(&mut self, now: Duration) -> Option<Congestion> {
+        let of_leader = self.feeds.iter().filter(|feed| !feed.by.passed_on);
+        let flows = Vec::from_iter(of_leader.filter_map(|feed| feed.queue.lock().take_flow(now)));
+        self.meter.look(&flows, now)
+    }
+
     /// Who passes on to this one what is published here; none for one that has to be fed here.
     fn instead(&mut self, by: &Subscriber) -> Option<Member> {
         let own = by.member.as_ref()?;
@@ -203,12 +232,30 @@ impl Shared {
 }
 
 impl Queue {
-    fn push(&mut self, item: FollowResponse) {
+    /// None of one that has ended.
+    fn take_flow(&mut self, now: Duration) -> Option<Flow> {
+        self.end.is_none().then(|| Flow {
+            handed_bytes: std::mem::take(&mut self.handed_bytes),
+            taken_bytes: std::mem::take(&mut self.taken_bytes),
+            waiting_bytes: self.bytes,
+            waited: self.items.front().map_or(Duration::ZERO, |(_, since)| now.saturating_sub(*since)),
+        })
+    }
+
+    fn pop(&mut self) -> Option<FollowResponse> {
+        let (item, _) = self.items.pop_front()?;
+        self.bytes -= weight(&item);
+        self.taken_bytes += weight(&item);
+        Some(item)
+    }
+
+    fn push(&mut self, item: FollowResponse, now: Duration) {
         if self.end.is_some() {
             return;
         }
         self.bytes += weight(&item);
-        self.items.push_back(item);
+        self.handed_bytes += weight(&item);
+        self.items.push_back((item, now));
         // One alone is sent, however large it is.
         if self.bytes > FEED_BYTES_MAX && self.items.len() > 1 {
             *self = Queue { end: Some(FeedEnd::FellBehind), ..Queue::default() };
@@ -226,8 +273,7 @@ impl Feed {
         loop {
             {
                 let mut queue = self.shared.queue.lock();
-                if let Some(item) = queue.items.pop_front() {
-                    queue.bytes -= weight(&item);
+                if let Some(item) = queue.pop() {
                     return Ok(item);
                 }
                 if let Some(end) = queue.end {
@@ -263,154 +309,4 @@ impl SystemFollower for Feeds {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use model::{Change, ChangeKind, Event, Key};
-
-    fn batch(revision: i64, bytes: usize) -> Arc<EventBatch> {
-        let revision = Revision::new(revision);
-        let key = Key::new("k").unwrap();
-        let change = Change { revision, key, kind: ChangeKind::Delete, previous: Revision::NONE };
-        let event = Arc::new(Event::new(change, Bytes::from(vec![0; bytes])));
-        Arc::new(EventBatch { after: revision.previous(), revision, events: vec![event] })
-    }
-
-    fn feed(feeds: &Arc<Feeds>, by: Subscriber) -> Feed {
-        match feeds.subscribe(by) {
-            Subscribed::Feed(feed) => feed,
-            _ => panic!("it is not fed here"),
-        }
-    }
-
-    fn member(name: &str) -> Subscriber {
-        let member = Member {
-            name: name.to_owned(),
-            incarnation: 1,
-            started_at: std::time::Duration::ZERO,
-            client_urls: Vec::new(),
-            peer_urls: Vec::new(),
-            version: String::new(),
-            protocol: 1,
-        };
-        Subscriber { member: Some(member), ..Subscriber::default() }
-    }
-
-    #[tokio::test]
-    async fn all_get_the_same_bytes_in_order_from_when_they_came() {
-        let feeds = Arc::new(Feeds::default());
-        feeds.published(&batch(2, 10));
-        let mut first = feed(&feeds, Subscriber::default());
-        feeds.published(&batch(3, 10));
-        let mut second = feed(&feeds, Subscriber::default());
-        feeds.applied(&[SystemChange::Compacted(Revision::new(2))]);
-        feeds.published(&batch(4, 10));
-        let third = first.next().await.unwrap();
-        assert_eq!(third.batch, Some(batch_to_wire(&batch(3, 10))));
-        for feed in [&mut first, &mut second] {
-            assert_eq!(feed.next().await.unwrap().compacted, Some(2));
-        }
-        let (one, other) = (first.next().await.unwrap(), second.next().await.unwrap());
-        assert_eq!(one.batch.as_ref().unwrap().as_ptr(), other.batch.as_ref().unwrap().as_ptr());
-        drop((first, second));
-        assert_eq!(feeds.count(), 0);
-    }
-
-    #[tokio::test]
-    async fn one_that_falls_behind_is_cut_off_alone() {
-        let feeds = Arc::new(Feeds::default());
-        let (mut slow, mut quick) =
-            (feed(&feeds, Subscriber::default()), feed(&feeds, Subscriber::default()));
-        for revision in 2..40 {
-            feeds.published(&batch(revision, FEED_BYTES_MAX / 32));
-            quick.next().await.unwrap();
-        }
-        assert_eq!(slow.next().await, Err(FeedEnd::FellBehind));
-        assert!(slow.shared.queue.lock().items.is_empty(), "nothing is kept for it");
-        feeds.published(&batch(40, 1));
-        assert!(quick.next().await.is_ok());
-        assert_eq!(slow.next().await, Err(FeedEnd::FellBehind), "what would leave a gap is not sent");
-    }
-
-    #[tokio::test]
-    async fn who_owns_what_counts_towards_the_bound() {
-        let feeds = Arc::new(Feeds::default());
-        let mut slow = feed(&feeds, Subscriber::default());
-        let owners = Bytes::from(vec![0; FEED_BYTES_MAX / 2]);
-        (0..2).for_each(|_| {
-            feeds.hand(|| FollowResponse { owners: Some(owners.clone()), ..Default::default() })
-        });
-        assert_eq!(slow.next().await, Err(FeedEnd::FellBehind));
-    }
-
-    #[tokio::test]
-    async fn a_batch_beyond_the_bound_is_sent_alone() {
-        let feeds = Arc::new(Feeds::default());
-        let mut feed = feed(&feeds, Subscriber::default());
-        feeds.published(&batch(2, FEED_BYTES_MAX + 1));
-        assert!(feed.next().await.is_ok());
-    }
-
-    #[test]
-    fn their_number_is_bounded() {
-        let feeds = Arc::new(Feeds::default());
-        let all: Vec<_> = (0..FEEDS_MAX).map(|_| feed(&feeds, Subscriber::default())).collect();
-        assert!(matches!(feeds.subscribe(Subscriber::default()), Subscribed::Full));
-        drop(all);
-        feed(&feeds, Subscriber::default());
-    }
-
-    #[test]
-    fn who_comes_when_enough_follow_is_sent_to_each_of_them_in_turn() {
-        let feeds = Arc::new(Feeds::default());
-        let names: Vec<String> = (0..FED_MAX).map(|number| number.to_string()).collect();
-        let fed: Vec<Feed> = names.iter().map(|name| feed(&feeds, member(name))).collect();
-        let sent_to = |by: Subscriber| match feeds.subscribe(by) {
-            Subscribed::Instead(member) => member.name,
-            _ => panic!("it is sent to nobody"),
-        };
-        let all: Vec<String> = names.iter().map(|_| sent_to(member("next"))).collect();
-        assert_eq!(all, names);
-        let in_vain = vec!["1".to_owned()];
-        for _ in 0..FED_MAX {
-            assert!(!in_vain.contains(&sent_to(Subscriber { in_vain: in_vain.clone(), ..member("next") })));
-            assert_ne!(sent_to(member("0")), "0", "its own stream before this one is still there");
-        }
-        let in_vain = vec!["1".to_owned(), "2".to_owned()];
-        drop(feed(&feeds, Subscriber { in_vain, ..member("next") }));
-        drop(feed(&feeds, Subscriber::default()));
-        drop(fed);
-        feed(&feeds, member("next"));
-    }
-
-    #[tokio::test]
-    async fn what_is_passed_on_ends_with_its_source_and_what_is_published_here_does_not() {
-        let feeds = Arc::new(Feeds::default());
-        let passed_on = || Subscriber { passed_on: true, ..member("a") };
-        assert!(matches!(feeds.subscribe(passed_on()), Subscribed::NothingToPassOn));
-        let passes_on = feeds.pass_on();
-        feeds.passing_on().await;
-        let (mut hears, mut follows) = (feed(&feeds, passed_on()), feed(&feeds, member("b")));
-        feeds.published(&batch(2, 10));
-        drop(passes_on);
-        assert!(hears.next().await.is_ok() && follows.next().await.is_ok());
-        feeds.published(&batch(3, 10));
-        assert_eq!(hears.next().await, Err(FeedEnd::NothingToPassOn));
-        assert!(follows.next().await.is_ok());
-        assert!(matches!(feeds.subscribe(passed_on()), Subscribed::NothingToPassOn));
-    }
-
-    #[tokio::test]
-    async fn all_that_a_stuck_batch_has_held_up_is_sent_and_only_then_the_end() {
-        let feeds = Arc::new(Feeds::default());
-        let mut feed = feed(&feeds, Subscriber::default());
-        // Each partition may have had one more on its way.
-        (2..14).for_each(|revision| feeds.published(&batch(revision, partition::UNSHOWN_BYTES_MAX / 8)));
-        feeds.close();
-        for _ in 2..14 {
-            feed.next().await.unwrap();
-        }
-        assert_eq!(feed.next().await, Err(FeedEnd::Closed));
-        assert!(matches!(feeds.subscribe(Subscriber::default()), Subscribed::NothingToPassOn));
-    }
-}
+pub(super) mod tests;

@@ -5,6 +5,7 @@ mod pace;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::{Clock, Shutdown, before};
@@ -37,6 +38,8 @@ pub(crate) struct Owning {
     pub(crate) own: Member,
     /// How often the leader was asked for revisions.
     pub(crate) asks: Counter,
+    /// Whether the leader has said last that batches have to be admitted.
+    pub(crate) is_throttled: Arc<AtomicBool>,
     /// Until then there is a link, also while this process stops.
     pub(crate) drained: Shutdown,
 }
@@ -89,7 +92,10 @@ impl Owning {
                     _ => continue,
                 },
                 message = answers.message(), if to_here.is_some() => match message {
-                    Ok(Some(message)) => read(message, &leader),
+                    Ok(Some(message)) => {
+                        self.is_throttled.store(message.throttled, Ordering::Relaxed);
+                        read(message, &leader)
+                    }
                     Ok(None) => None,
                     Err(status) => {
                         info!(leader, error = %status, "the leader assigns nothing any more");

@@ -13,10 +13,11 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use http::{Request as HttpRequest, Response as HttpResponse};
 use layout::log::Incarnation;
 use model::Revision;
-use partition::{FromOwner, ToOwner, UserKeys};
+use partition::{BatchKind, FromOwner, ToOwner, UserKeys};
 use proto::peer::{
-    CarryOutRequest, CarryOutResponse, ConfirmRequest, ConfirmResponse, FollowRequest, Hello, JoinRequest,
-    JoinResponse, OwnRequest, OwnResponse, ProbeRequest, ProbeResponse, Refusal,
+    AdmitRequest, AdmitResponse, CarryOutRequest, CarryOutResponse, ConfirmRequest, ConfirmResponse,
+    FollowRequest, Hello, JoinRequest, JoinResponse, OwnRequest, OwnResponse, ProbeRequest, ProbeResponse,
+    Refusal,
 };
 use proto::peer_service::peer_server::{Peer, PeerServer};
 use proto::spliced::FollowResponse;
@@ -187,6 +188,14 @@ impl Peer for PeerService {
         Ok(Response::new(ProbeResponse {}))
     }
 
+    async fn admit(&self, request: Request<AdmitRequest>) -> Result<Response<AdmitResponse>, Status> {
+        let AdmitRequest { cluster_id, kind, bytes } = request.into_inner();
+        self.check_cluster(cluster_id)?;
+        let kind = BatchKind::ALL.get(kind as usize).unwrap_or(&BatchKind::LargeObjects);
+        self.peers.throttle.admit(*kind, bytes).await;
+        Ok(Response::new(AdmitResponse {}))
+    }
+
     type FollowStream = BoxStream<'static, Result<FollowResponse, Status>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
@@ -250,7 +259,11 @@ impl Peer for PeerService {
             let _until_its_last_tenure_has_ended = &lead;
             from_here.poll_recv(context)
         });
-        Ok(Response::new(items.map(|message| Ok(to_owner_to_wire(message))).boxed()))
+        let throttle = self.peers.throttle.clone();
+        let to_wire = move |message| {
+            Ok(OwnResponse { throttled: throttle.limit().is_some(), ..to_owner_to_wire(message) })
+        };
+        Ok(Response::new(items.map(to_wire).boxed()))
     }
 
     type CarryOutStream = BoxStream<'static, Result<CarryOutResponse, Status>>;

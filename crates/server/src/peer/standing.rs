@@ -1,9 +1,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Clock, Shutdown};
+use base::{Clock, Shutdown, before};
+use partition::LAGGING_TIME_MIN;
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::{Connection, Link};
 
@@ -17,6 +18,10 @@ const LEADERLESS_LEASES: u32 = 5;
 /// A process that does not reach TiKV says so only after this time, if that is longer. For up to half a minute nobody does when TiKV or
 /// PD elects (`docs/tikv.md`), and then no other server has more to tell: watches that ended would be made anew without a pause.
 const BLIND_TIME_MIN: Duration = Duration::from_secs(40);
+
+/// A process that lags says that nobody leads when that has lasted so long. A kube-apiserver lists anew for each watch that ends, so a burst
+/// that is soon over had better be waited for.
+const LAG_BORNE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// For so long one that says that it does not lead may be about to: its takeover can meet such an election.
 const REFUSED_TIME_MAX: Duration = Duration::from_secs(30);
@@ -49,12 +54,19 @@ pub(crate) struct Leaderless {
     is_silent: bool,
     /// It has not seen for long who leads: whoever did then, be it this process, may have been replaced.
     is_blind: bool,
+    /// It has lagged for long: its watchers hear of a past that they take for the present.
+    is_stale: bool,
 }
 
 impl Leaderless {
     /// Whether it does.
     pub(crate) fn is_so(&self) -> bool {
-        self.is_silent || self.is_blind
+        self.is_silent || self.is_blind || self.is_stale
+    }
+
+    /// Whether it does because it is far behind.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.is_stale
     }
 }
 
@@ -161,6 +173,32 @@ impl Standing {
                 steps = 0;
             }
             self.clock.sleep(step).await;
+        }
+    }
+
+    /// Notes whether this process has been far behind the leader for long. Ends with the store.
+    pub(super) async fn look_for_lag(
+        self,
+        mut lag: watch::Receiver<Duration>,
+        leaderless: watch::Sender<Leaderless>,
+    ) {
+        while lag.wait_for(|lag| *lag >= LAGGING_TIME_MIN).await.is_ok() {
+            warn!(
+                "this server is {LAGGING_TIME_MIN:?} behind the leader: it gives its partitions back, and reads of the newest fail here. Look at its network and processors"
+            );
+            // Not until reads are answered again: else it would take watches, and soon end them.
+            let mut caught_up =
+                std::pin::pin!(async { drop(lag.wait_for(|lag| *lag < LAGGING_TIME_MIN / 2).await) });
+            if before(self.clock.as_ref(), self.clock.now() + LAG_BORNE_TIME_MAX, &mut caught_up)
+                .await
+                .is_none()
+            {
+                warn!("this server stays behind the leader: watches that ask for a leader end");
+                leaderless.send_modify(|why| why.is_stale = true);
+                caught_up.await;
+                leaderless.send_modify(|why| why.is_stale = false);
+            }
+            info!("this server catches up with the leader");
         }
     }
 
@@ -291,5 +329,23 @@ mod tests {
         assert!(is_said());
         leads.send_replace(true);
         assert!(!is_said(), "there is one again");
+    }
+
+    #[tokio::test]
+    async fn who_stays_far_behind_knows_of_no_leader_until_it_answers_reads_again() {
+        let time = ManualClock::default();
+        let ((lags, lag), (sender, leaderless)) =
+            (watch::channel(Duration::ZERO), watch::channel(Leaderless::default()));
+        let mut looking = std::pin::pin!(standing(&time, watch::channel(false).1).look_for_lag(lag, sender));
+        for (lag, lasts, is_said) in
+            [(9, 99, false), (10, 19, false), (0, 1, false), (10, 19, false), (7, 1, true), (4, 0, false)]
+        {
+            lags.send_replace(Duration::from_secs(lag));
+            for seconds in [0, lasts] {
+                time.advance(Duration::from_secs(seconds));
+                assert!(looking.as_mut().now_or_never().is_none(), "it goes on");
+            }
+            assert_eq!(leaderless.borrow().is_so(), is_said, "{lag} s behind for {lasts} s");
+        }
     }
 }

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::*;
 use crate::metrics::Metrics;
 use crate::peer::convert::member_to_wire;
+use crate::peer::feed::tests::feeds_by;
 use crate::peer::feed::{FeedEnd, Subscribed, Subscriber};
 use crate::peer::own::Owning;
 use crate::peer::standing::Standing;
@@ -95,6 +96,10 @@ impl peer_server::Peer for Source {
     }
 
     async fn probe(&self, _: Request<wire::ProbeRequest>) -> Answer<wire::ProbeResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn admit(&self, _: Request<wire::AdmitRequest>) -> Answer<wire::AdmitResponse> {
         Err(Status::unimplemented(""))
     }
 
@@ -219,7 +224,7 @@ impl Follows {
             clock: shared_clock,
             cluster_id: 1,
             own: member("own", Vec::new()),
-            feeds: Arc::default(),
+            feeds: feeds_by(&clock),
             settings,
             drained,
             patience: 8 * STEP,
@@ -537,7 +542,16 @@ async fn an_owner_whose_stream_broke_tells_the_leader_though_it_is_behind_and_st
     let Following { store, mut link, clock, cluster_id, own, drained, .. } = following;
     link.changed().await;
     store.ask_through(Arc::new(HeldUp::default()));
-    let owning = Owning { store, link, clock, cluster_id, own, asks: Default::default(), drained };
+    let owning = Owning {
+        store,
+        link,
+        clock,
+        cluster_id,
+        own,
+        asks: Default::default(),
+        is_throttled: Arc::default(),
+        drained,
+    };
     let stop = Shutdown::new();
     tokio::join!(owning.run(stop.clone()), async {
         asked.recv().await.unwrap();

@@ -87,7 +87,7 @@ pub(in crate::peer) fn to_owner_to_wire(message: ToOwner) -> wire::OwnResponse {
             (tenure, ToOwnerSaid::DeleteAttached(said))
         }
     };
-    wire::OwnResponse { tenure: Some(tenure_to_wire(tenure)), said: Some(said) }
+    wire::OwnResponse { tenure: Some(tenure_to_wire(tenure)), said: Some(said), throttled: false }
 }
 
 /// What the leader has said; the text says what is wrong with it.
@@ -211,6 +211,6 @@ mod tests {
         let tenure = Some(tenure_to_wire(TENURE));
         let assign = wire::Assign { slot: 1, revision: -1, partitions: 1 };
         let said = Some(ToOwnerSaid::Assign(assign));
-        assert!(to_owner(wire::OwnResponse { tenure, said }).is_err());
+        assert!(to_owner(wire::OwnResponse { tenure, said, throttled: false }).is_err());
     }
 }
