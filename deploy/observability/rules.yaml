@@ -31,7 +31,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reaches no leader"
           description: "It answers no write and no read of the newest. Look whether a leader is there at all
-            (etcd_server_is_leader of the others), and whether its --advertise-peer-urls can be reached from here."
+            (etcd_server_is_leader of the others), and whether its --advertise-peer-urls can be reached from here.
+            A server that stays far behind says so too: orlop_replica_lag_seconds."
       - alert: OrlopSeveralLeaders
         expr: sum by (job) (etcd_server_is_leader{job=~".*orlop.*"}) > 1
         for: 1m
@@ -219,14 +220,22 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the watchers of {{ $labels.instance }} read history"
           description: "They cannot keep up. One that falls behind the compacted revision has to list anew."
       - alert: OrlopReplicaBehind
-        expr: orlop_replica_lag_revisions{job=~".*orlop.*"} > 5000
+        expr: orlop_replica_lag_seconds{job=~".*orlop.*"} >= 2
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value | humanize }} revisions behind the leader"
+          summary: "{{ $labels.instance }} is {{ $value | humanize }} seconds behind the leader"
           description: "Reads of the newest wait there, and watchers hear late. Look at the network to the leader and at
             orlop_replica_log_reads_total."
+      - alert: OrlopWritesThrottled
+        expr: orlop_leader_write_limit_bytes_per_second{job=~".*orlop.*"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} limits writes to {{ $value | humanize }} bytes a second"
+          description: "More is written than it can send to the other servers. Look at its network, and at who writes."
       - alert: OrlopClientRefused
         expr: |
           rate(orlop_client_calls_refused_total{job=~".*orlop.*"}[5m])
