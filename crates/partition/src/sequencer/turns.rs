@@ -3,12 +3,11 @@
 //! Batches that are committed at the same time are late together. So are heartbeats, and all that has a higher revision: that is why a batch
 //! waits before it takes any.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::{Clock, Turn, Window};
+use base::{Clock, Tally, Turn, Window};
 use futures_util::future::OptionFuture;
 
 /// The batches of a kind that are under way hold as much as so many full ones. Where TiKV is the limit, twice as many wrote no
@@ -63,7 +62,7 @@ pub(crate) struct BatchTurns {
     large: Window,
     bytes_min: usize,
     gate: OnceLock<Arc<dyn Gate>>,
-    waiting: AtomicUsize,
+    waiting: Tally,
     clock: Arc<dyn Clock>,
 }
 
@@ -77,7 +76,7 @@ impl BatchTurns {
             large: window(),
             bytes_min: full_bytes / SMALL_BATCH_PART,
             gate: OnceLock::new(),
-            waiting: AtomicUsize::new(0),
+            waiting: Tally::default(),
             clock,
         }
     }
@@ -89,7 +88,7 @@ impl BatchTurns {
 
     /// How many batches wait for a turn, or at the gate.
     pub(crate) fn waiting(&self) -> usize {
-        self.waiting.load(Ordering::Relaxed)
+        self.waiting.get()
     }
 
     /// Waits for the turn of a batch with so many transactions and bytes, if it needs one, and at the gate. Cancel-safe.
@@ -107,7 +106,7 @@ impl BatchTurns {
             MEDIUM_TXN_BYTES..LARGE_TXN_BYTES => (BatchKind::MediumObjects, Some(&self.medium)),
             LARGE_TXN_BYTES.. => (BatchKind::LargeObjects, Some(&self.large)),
         };
-        let _waits = Counted::among(&self.waiting);
+        let _waits = self.waiting.count(1);
         let turn = OptionFuture::from(window.map(|window| window.take(bytes))).await;
         // Last: else all would pass that waited for a turn when it closed.
         if let Some(gate) = self.gate.get().filter(|gate| !gate.is_open()) {
@@ -119,22 +118,6 @@ impl BatchTurns {
     /// Completes when a turn is over that begins now.
     pub(super) async fn lapse(&self) {
         self.clock.sleep(BATCH_TURN_TIME_MAX).await;
-    }
-}
-
-/// One of a count, until it is dropped.
-struct Counted<'a>(&'a AtomicUsize);
-
-impl Counted<'_> {
-    fn among(count: &AtomicUsize) -> Counted<'_> {
-        count.fetch_add(1, Ordering::Relaxed);
-        Counted(count)
-    }
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

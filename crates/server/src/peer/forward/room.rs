@@ -1,8 +1,6 @@
 //! How much may be on its way to other members, and to each of them.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use base::{Turn, Window};
+use base::{Counted, Tally, Turn, Window};
 
 use crate::peer::packed::BODY_BYTES_MAX;
 
@@ -78,30 +76,18 @@ impl Default for Share {
 /// The calls that are being forwarded or wait for that, and their bytes, for people.
 #[derive(Default)]
 pub(crate) struct Backlog {
-    calls: AtomicUsize,
-    bytes: AtomicUsize,
+    calls: Tally,
+    bytes: Tally,
 }
-
-/// A call of so many bytes is in the backlog until this is dropped.
-pub(super) struct Counted<'a>(&'a Backlog, usize);
 
 impl Backlog {
     pub(crate) fn calls_and_bytes(&self) -> (usize, usize) {
-        (self.calls.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+        (self.calls.get(), self.bytes.get())
     }
 
-    pub(super) fn count(&self, bytes: usize) -> Counted<'_> {
-        self.calls.fetch_add(1, Ordering::Relaxed);
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Counted(self, bytes)
-    }
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        let Counted(backlog, bytes) = self;
-        backlog.calls.fetch_sub(1, Ordering::Relaxed);
-        backlog.bytes.fetch_sub(*bytes, Ordering::Relaxed);
+    /// A call of so many bytes is in the backlog until the result is dropped.
+    pub(super) fn count(&self, bytes: usize) -> [Counted<'_>; 2] {
+        [self.calls.count(1), self.bytes.count(bytes)]
     }
 }
 
