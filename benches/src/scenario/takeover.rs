@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest};
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
 
 use super::Stage;
 use super::objects::{Objects, fill};
@@ -21,18 +21,19 @@ pub(super) struct Going {
     is_killed: bool,
     /// Whether clients ask for leases instead: then the leader often dies within a record of the log that the others look at.
     grants: bool,
-    /// Whether one of its own clients stands still within a read.
-    has_slow_client: bool,
+    /// The method within which one of its own clients stands still, if any does.
+    unfinished: Option<&'static str>,
 }
 
-const PLANNED: Going = Going { place: 0, is_killed: false, grants: false, has_slow_client: false };
+const PLANNED: Going = Going { place: 0, is_killed: false, grants: false, unfinished: None };
 const KILLED: Going = Going { is_killed: true, ..PLANNED };
 
 /// Each is a scenario of its own: it leaves a fleet with one server less.
-pub(super) const ROWS: [(&str, Going); 6] = [
+pub(super) const ROWS: [(&str, Going); 7] = [
     ("takeover/planned", PLANNED),
     ("takeover/killed", KILLED),
-    ("takeover/slow-client-planned", Going { has_slow_client: true, ..PLANNED }),
+    ("takeover/slow-client-planned", Going { unfinished: Some("KV/Range"), ..PLANNED }),
+    ("takeover/slow-client-writes-planned", Going { unfinished: Some("KV/Txn"), ..PLANNED }),
     ("takeover/granting-killed", Going { grants: true, ..KILLED }),
     ("takeover/owner-planned", Going { place: 1, ..PLANNED }),
     ("takeover/owner-killed", Going { place: 1, ..KILLED }),
@@ -62,7 +63,10 @@ pub(super) async fn play(
     stage.running.spread().await?;
     let mut others = stage.running.endpoints.clone();
     let goes = others.remove(going.place);
-    let _read = if going.has_slow_client { Some(half_a_read(&goes).await?) } else { None };
+    let _call = match going.unfinished {
+        Some(method) => Some(half_a_call(&goes, method).await?),
+        None => None,
+    };
     let link = Rc::new(Link::open(&others, stage.connections).await?);
     let pace = Pace { clients: CLIENTS, time: stage.scale.phase, rate: Some(CREATES_PER_SEC) };
     let failed = Rc::new(Cell::new(0_u32));
@@ -79,9 +83,9 @@ pub(super) async fn play(
 }
 
 /// A call whose message never comes.
-async fn half_a_read(server: &Endpoint) -> Result<Stream, Error> {
+async fn half_a_call(server: &Endpoint, method: &str) -> Result<Stream, Error> {
     let connection = Connection::open(server).await?;
-    Ok(connection.begin::<RangeRequest>(&connection.path("etcdserverpb.KV/Range")?, None).await?)
+    Ok(connection.begin::<()>(&connection.path(&format!("etcdserverpb.{method}"))?, None).await?)
 }
 
 /// Clients that create objects or leases, and each time another one until they have an answer.

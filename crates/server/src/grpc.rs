@@ -2,6 +2,7 @@
 
 mod calls;
 mod direct;
+pub(crate) mod impatient;
 pub(crate) mod message;
 pub(crate) mod paths;
 mod pieces;
@@ -33,7 +34,8 @@ use crate::peer::service::PeerService;
 use calls::Calls;
 pub(crate) use calls::{code_of, wants_leader};
 pub(crate) use direct::is_direct;
-use paths::{CARRY_OUT, OWN, ends_at_stop, is_forwarded};
+use impatient::Impatient;
+use paths::{CARRY_OUT, OWN, ends_at_stop, is_endless, is_forwarded};
 pub(crate) use pieces::{Offered, Pieces};
 pub(crate) use request_body::RequestBody;
 use request_body::discard;
@@ -67,7 +69,7 @@ impl Grpc {
 
     /// Keeps the lead for a call that needs it. Fails once that is given up: the call has to be [turned away](Grpc::turn_away).
     pub(crate) fn keep_lead_for<B>(&self, request: &Request<B>) -> Result<Option<KeepsLead>, Cancelled> {
-        if self.backend.store.system.leader_lease().is_none() || !is_grpc(request) {
+        if !self.has_successors() || !is_grpc(request) {
             return Ok(None);
         }
         let lead = self.backend.hand_over.keep_lead().ok_or(Cancelled)?;
@@ -116,7 +118,7 @@ impl Grpc {
         let received = metrics.grpc.received_bytes.clone();
         let of_client = call.clone().map(|call| (call, clock.clone()));
         let request =
-            read_along(request, |body| RequestBody::new(body, message_bytes_max, received, of_client));
+            self.read_along(request, |body| RequestBody::new(body, message_bytes_max, received, of_client));
         let change = method.is_change.then(|| metrics.change_begun());
         let answer = move |response: Response<Body>| {
             if let Some(change) = change {
@@ -155,7 +157,8 @@ impl Grpc {
         let is_own = path.starts_with("/orlop.peer.v1.Peer/");
         let message_bytes_max = if is_of_many { MESSAGE_BYTES_MAX } else { self.calls.message_bytes_max() };
         let uncounted = prometheus_client::metrics::counter::Counter::default();
-        let request = read_along(request, |body| RequestBody::new(body, message_bytes_max, uncounted, None));
+        let request =
+            self.read_along(request, |body| RequestBody::new(body, message_bytes_max, uncounted, None));
         let response = match is_own {
             true => peer.call(request).await,
             false => self.calls.carry_out_for_member(request).await,
@@ -168,6 +171,26 @@ impl Grpc {
         response.map(|body| Body::new(counted.around(body, code, Some(stopping.clone()))))
     }
 
+    /// The request with a body that keeps it within its limits.
+    fn read_along<B>(&self, request: Request<B>, limited: impl FnOnce(B) -> RequestBody<B>) -> Request<Body>
+    where
+        B: HttpBody<Data = bytes::Bytes> + Send + Unpin + 'static,
+        B::Error: Into<tonic::codegen::StdError>,
+    {
+        let path = request.uri().path();
+        let keeps_lead = self.has_successors() && is_forwarded(path) && !is_endless(path);
+        let is_direct = is_direct(path);
+        request.map(|body| {
+            let body = if is_direct { limited(body).of_one_message() } else { limited(body) };
+            if keeps_lead { Body::new(Impatient::new(body, self.backend.clone())) } else { Body::new(body) }
+        })
+    }
+
+    /// Whether others may wait for the lead.
+    fn has_successors(&self) -> bool {
+        self.backend.store.system.leader_lease().is_some()
+    }
+
     /// Go's words for what is not there.
     fn unknown(&self, path: &str) -> Status {
         match path.trim_start_matches('/').split_once('/') {
@@ -178,16 +201,6 @@ impl Grpc {
             None => Status::unimplemented(format!("malformed method name: {path:?}")),
         }
     }
-}
-
-/// The request with a body that keeps it within its limits.
-fn read_along<B>(request: Request<B>, limited: impl FnOnce(B) -> RequestBody<B>) -> Request<Body>
-where
-    B: HttpBody<Data = bytes::Bytes> + Send + Unpin + 'static,
-    B::Error: Into<tonic::codegen::StdError>,
-{
-    let is_direct = is_direct(request.uri().path());
-    request.map(|body| Body::new(if is_direct { limited(body).of_one_message() } else { limited(body) }))
 }
 
 /// Answers a call that the client has no room for.

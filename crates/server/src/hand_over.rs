@@ -19,6 +19,7 @@ pub(crate) type KeepsLead = Arc<BeginOnDrop>;
 /// See the module.
 pub(crate) struct HandOver {
     lead: Weak<BeginOnDrop>,
+    awaited: Shutdown,
     is_confirmed: Arc<AtomicBool>,
 }
 
@@ -32,9 +33,13 @@ impl HandOver {
         supervisor: &Supervisor,
         drained: Shutdown,
     ) -> HandOver {
-        let (stopping, unneeded) = (supervisor.shutdown().clone(), Shutdown::new());
+        let (stopping, awaited, unneeded) = (supervisor.shutdown().clone(), Shutdown::new(), Shutdown::new());
         let (kept, is_confirmed) = (Arc::new(unneeded.clone().begin_on_drop()), Arc::<AtomicBool>::default());
-        let hand_over = HandOver { lead: Arc::downgrade(&kept), is_confirmed: is_confirmed.clone() };
+        let hand_over = HandOver {
+            lead: Arc::downgrade(&kept),
+            awaited: awaited.clone(),
+            is_confirmed: is_confirmed.clone(),
+        };
         let close_feeds = move || feeds.iter().for_each(|feeds| feeds.close());
         let handing_over = async move {
             stopping.begun().await;
@@ -43,6 +48,7 @@ impl HandOver {
                 close_feeds();
                 return std::future::pending().await;
             }
+            awaited.begin();
             drop(kept);
             unneeded.begun().await;
             let late = clock.now() + LAST_CONFIRMATION_TIME_MAX;
@@ -61,6 +67,11 @@ impl HandOver {
     /// `None` when it is too late: no call may be begun then.
     pub(crate) fn keep_lead(&self) -> Option<KeepsLead> {
         self.lead.upgrade()
+    }
+
+    /// Completes when others wait for those that keep the lead. Never in a server that does not lead. Cancel-safe.
+    pub(crate) async fn begun(&self) {
+        self.awaited.begun().await;
     }
 
     /// Whether the lead was confirmed after the last call was begun. What is known here is new enough for all of them then,

@@ -22,6 +22,7 @@ use tracing::{Instrument, debug, debug_span, info, warn};
 
 use crate::clients::{Caller, Full, Seat, Turns};
 use crate::config::Config;
+use crate::grpc::impatient::unless_unfinished;
 use crate::grpc::{is_direct, is_grpc};
 use crate::hand_over::KeepsLead;
 use crate::inline::{InlineCalls, InlineExecutor, own_task};
@@ -234,7 +235,7 @@ impl Connection {
                 }
                 drop(heard);
                 let Ok(_lead) = kept else { return Err(Box::pin(shared.grpc.turn_away(request)).await) };
-                Ok(answer(&shared, request, serves, peer).await)
+                unless_unfinished(answer(&shared, request, serves, peer).await)
             })
         });
         let spoke = Arc::new(AtomicBool::new(false));

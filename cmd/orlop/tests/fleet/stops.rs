@@ -108,14 +108,16 @@ async fn a_leader_that_stops_keeps_the_lead_for_what_it_has_begun() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_replaced_while_it_stops_has_not_failed() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::with_faults();
     let [mut leader, other] = members_with(&cluster, ["a", "b"], &["--leader-lease=1s"]).await;
-    let writing = begin_a_write(&leader).await;
+    let writing = begin_a_slow_commit(&cluster, &leader).await;
     leader.program.signal(Signal::TERM);
+    leader.program.log_line("asked to stop");
+    leader.program.signal(Signal::STOP);
     while !other.leads().await {
         pause().await;
     }
-    // On a slow machine it has given the call up by now.
+    leader.program.signal(Signal::CONT);
     drop(writing.await);
     let (code, log) = leader.program.wait();
     assert_eq!(code, Some(0), "{log}");
@@ -123,17 +125,12 @@ async fn a_leader_that_is_replaced_while_it_stops_has_not_failed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_others_hear_the_last_writes_of_a_leader_that_stops_from_that_leader() {
-    let cluster = Cluster::start();
-    let [mut leader, mut next] =
+    let cluster = Cluster::with_faults();
+    let [leader, mut next] =
         members_with(&cluster, ["a", "b"], &[PATIENT, "--scrub-bytes-per-second=0"]).await;
     next.program.log_line("following the leader");
-    let writing = begin_a_write(&leader).await;
+    let writing = begin_a_slow_commit(&cluster, &leader).await;
     leader.program.signal(Signal::TERM);
-    leader.program.log_line("asked to stop");
-    // It notices the goodbye with its next call.
-    while next.status().await.leader != 0 {
-        pause().await;
-    }
     writing.await.unwrap();
     next.program.log_line("this server leads the store");
     assert!(get(&next.connect().await, "k").await.is_some());
@@ -212,6 +209,20 @@ async fn begin_a_write(server: &Member) -> impl Future<Output = Result<(), Statu
     }
 }
 
+/// A write of the key `k` that has come to TiKV, and is held up there for less than a request may take.
+async fn begin_a_slow_commit(
+    cluster: &Cluster,
+    server: &Member,
+) -> impl Future<Output = Result<i64, Status>> + use<> {
+    let (channel, region) = (server.connect().await, cluster.region_of_keys());
+    cluster.admin(&format!("/inject?method=KvPrewrite&kind=delay&ms=1800&region={region}"));
+    let writing = tokio::task::spawn(async move { put(&channel, "k", "slow").await });
+    while cluster.admin("/unmet").trim() != "0" && !writing.is_finished() {
+        pause().await;
+    }
+    async { writing.await.unwrap() }
+}
+
 /// Asks a leader to stop while it writes for longer than others wait for one that is silent: the error of what it did not do.
 async fn stop_while_it_writes(cluster: &Cluster) -> Result<(), Status> {
     let lease = ["--leader-lease=1s"];
@@ -220,18 +231,12 @@ async fn stop_while_it_writes(cluster: &Cluster) -> Result<(), Status> {
     let other = Member::start_with(cluster, "b", &lease);
     other.ready().await;
     let channel = leader.connect().await;
-    put(&channel, "0", "start").await?;
-    // And for less than a request to TiKV may take.
-    let region = cluster.region_of_keys();
-    cluster.admin(&format!("/inject?method=KvPrewrite&kind=delay&ms=1800&region={region}"));
-    let writing = tokio::task::spawn(async move { put(&channel, "0", "slow").await });
-    while leader.metric(PUTS_BEGUN) != Some(2) && !writing.is_finished() {
-        pause().await;
-    }
+    put(&channel, "k", "start").await?;
+    let writing = begin_a_slow_commit(cluster, &leader).await;
     leader.program.signal(Signal::TERM);
-    writing.await.unwrap()?;
+    writing.await?;
     let (code, log) = leader.program.wait();
     assert_eq!(code, Some(0), "{log}");
-    assert_eq!(try_get(&other.connect().await, "0").await?.as_deref(), Some("slow"));
+    assert_eq!(try_get(&other.connect().await, "k").await?.as_deref(), Some("slow"));
     Ok(())
 }

@@ -7,11 +7,12 @@ use model::{Op, Txn};
 use partition::LeaderLease;
 use prost::Message;
 use proto::codec::{PREFIX_BYTES, framed};
-use proto::etcdserverpb::{HashKvRequest, RangeResponse};
+use proto::etcdserverpb::{HashKvRequest, LeaseGrantRequest, RangeResponse};
 use tonic::{Code, Status};
 
 use super::*;
 use crate::convert::from_proto;
+use crate::grpc::impatient::MESSAGE_PAUSE_MAX;
 
 /// A leader, and another server that would like to be it.
 struct Two {
@@ -143,6 +144,38 @@ async fn a_write_that_was_begun_is_waited_for() {
     write.answer_to(&put()).await;
     assert!(two.is_handed_over_after(Duration::ZERO).await);
     assert_eq!(two.next.keys.revision().get(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_is_waited_for_as_long_as_more_of_it_comes() {
+    let two = Two::start().await;
+    let Begun(response, mut body) = Begun::new(&two.connect().await, "KV/Put").await;
+    let mut message = framed(&put()).unwrap();
+    assert!(!two.is_handed_over_after(2 * MESSAGE_PAUSE_MAX).await, "before the stop it may take its time");
+    body.send_data(message.split_to(1), false).unwrap();
+    two.stop().await;
+    while !message.is_empty() {
+        assert!(!two.is_handed_over_after(MESSAGE_PAUSE_MAX / 2).await);
+        body.send_data(message.split_to(1), message.is_empty()).unwrap();
+    }
+    response.await.unwrap();
+    assert!(two.is_handed_over_after(Duration::ZERO).await);
+    assert_eq!(two.next.keys.revision().get(), 2);
+}
+
+/// Also where all but the end of the stream has come: the client will send it again.
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_client_stands_still_is_refused_and_has_not_happened() {
+    let (put, grant) = (framed(&put()).unwrap(), framed(&LeaseGrantRequest { ttl: 60, id: 7 }).unwrap());
+    for (method, sent) in [("KV/Put", put.slice(..7)), ("KV/Put", put), ("Lease/LeaseGrant", grant)] {
+        let two = Two::start().await;
+        let Begun(response, mut body) = Begun::new(&two.connect().await, method).await;
+        body.send_data(sent, false).unwrap();
+        two.stop().await;
+        assert!(two.is_handed_over_after(MESSAGE_PAUSE_MAX).await, "{method}");
+        assert_eq!(response.await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
+        assert_eq!((two.next.keys.revision().get(), two.next.system.leases().len()), (1, 0));
+    }
 }
 
 /// A read would miss what the next leader has acknowledged.
