@@ -15,6 +15,7 @@ mod sizes;
 mod stage;
 mod stalls;
 mod starts;
+mod straggler;
 mod takeover;
 mod watches;
 
@@ -24,6 +25,7 @@ use std::time::Duration;
 use crate::connection::Error;
 use crate::system::System;
 pub(crate) use stage::Stage;
+use straggler::Role;
 
 /// What is played on one store.
 pub(crate) struct Scenario {
@@ -57,6 +59,7 @@ enum Play {
     Latency,
     CrowdOfReaders,
     CrowdOfWriters,
+    Straggler(Role),
     Takeover { row: &'static str, going: takeover::Going },
     Raw,
     Aged,
@@ -272,6 +275,10 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     let about = "64 clients move megabytes at the same moment, beside node leases: for --bandwidth";
     add("many lists", about, &[crowd::LIST_ROW], 10 << 10, Play::CrowdOfReaders);
     add("large objects", about, &[crowd::CREATE_ROW], 1_000_000, Play::CrowdOfWriters);
+    let about = "one server stands still for 90 ms of every 100, and clients use the others";
+    for (name, role) in [("slow follower", Role::Follower), ("slow leader", Role::Leader)] {
+        add(name, about, &role.rows(), 512, Play::Straggler(role));
+    }
     let about = "how long clients of the other servers wait when the leader of a fleet goes, or an owner";
     for (row, going) in takeover::ROWS {
         add(row, about, &[row], 512, Play::Takeover { row, going });
@@ -332,7 +339,7 @@ impl Scenario {
             (Play::KubeBrain, _) => vec![Orlop(1), Etcd(1), Kine, Tikv(3)],
             (Play::WatchFanOut(_), _) => vec![Orlop(1), Etcd(1), Tikv(3)],
             (Play::Fleet, _) => vec![Tikv(2), Tikv(3)],
-            (Play::Latency, _) => vec![Etcd(3), Tikv(3)],
+            (Play::Latency | Play::Straggler(_), _) => vec![Etcd(3), Tikv(3)],
             (Play::Takeover { .. } | Play::CrowdOfReaders | Play::CrowdOfWriters, _) => vec![Tikv(3)],
             (Play::Raw, _) => vec![Floor(0), Tikv(1)],
             (Play::Aged, _) => vec![Orlop(1), Etcd(1), Tikv(1)],
@@ -374,6 +381,7 @@ impl Scenario {
             Play::Latency => latency::play(stage, self.value_bytes).await,
             Play::CrowdOfReaders => crowd::readers(stage, self.value_bytes).await,
             Play::CrowdOfWriters => crowd::writers(stage, self.value_bytes).await,
+            Play::Straggler(role) => straggler::play(stage, role, self.value_bytes).await,
             Play::WatchIdle => watches::idle(stage).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,
             Play::Expiry { row, lease_keys } => {

@@ -228,6 +228,14 @@ groups:
           summary: "{{ $labels.instance }} is {{ $value | humanize }} seconds behind the leader"
           description: "Reads of the newest wait there, and watchers hear late. Look at the network to the leader and at
             orlop_replica_log_reads_total."
+      - alert: OrlopStraggler
+        expr: orlop_straggler{job=~".*orlop.*"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is far slower than the other servers"
+          description: "Its clients wait, and everybody does if it leads. Look at its processors, its CPU limit and its network."
       - alert: OrlopWritesThrottled
         expr: orlop_leader_write_limit_bytes_per_second{job=~".*orlop.*"} > 0
         for: 5m

@@ -132,6 +132,7 @@ fn written(config: &Config) -> Vec<OsString> {
         ("key-prefix", prefix),
         ("initial-partition-splits", splits.unwrap_or_default()),
         ("partition-owners", if config.spreads_partitions { "all" } else { "leader" }.to_owned()),
+        ("set-aside-stragglers", format!("{:?}", config.set_aside).to_lowercase()),
         ("partition-split-writes", config.split_above.writes_per_sec.to_string()),
         ("partition-split-keys", config.split_above.keys.to_string()),
         ("history-bytes", config.history_bytes_max.map(|bytes| bytes.to_string()).unwrap_or_default()),

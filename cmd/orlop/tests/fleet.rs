@@ -20,6 +20,8 @@ mod identity;
 mod slow_clients;
 #[path = "fleet/stops.rs"]
 mod stops;
+#[path = "fleet/stragglers.rs"]
+mod stragglers;
 #[path = "fleet/tikv_troubles.rs"]
 mod tikv_troubles;
 

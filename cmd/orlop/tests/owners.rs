@@ -297,6 +297,8 @@ async fn a_write_is_one_transaction_of_tikv_and_no_read_whoever_owns_its_key() {
             let mut calls: BTreeMap<String, u64> = serde_json::from_str(&cluster.admin("/counts")).unwrap();
             // No call, and counted behind the answer.
             calls.remove("BatchCommandsDone");
+            // Pings.
+            calls.remove("IsBootstrapped");
             costs.push((calls.values().sum::<u64>(), calls));
         }
         let (_, mut least) = costs.into_iter().min().unwrap();

@@ -189,6 +189,11 @@ impl Engine for TikvEngine {
         }
     }
 
+    async fn ping(&self) -> Result<(), ReadError> {
+        self.check_open()?;
+        self.shared.pd.ping().await.map_err(|error| ReadError::Unavailable(error.to_string()))
+    }
+
     fn take_unreached(&self) -> Vec<Bytes> {
         self.shared.unreached.take()
     }

@@ -30,9 +30,10 @@ use self::members::Members;
 pub use self::members::PdMembers;
 use self::messages::{
     GetGcSafePointRequest, GetGcSafePointResponse, GetMembersRequest, GetMembersResponse, GetRegionRequest,
-    GetRegionResponse, GetStoreRequest, GetStoreResponse, Region, RequestHeader, ResponseHeader,
-    ScanRegionsRequest, ScanRegionsResponse, Store, UpdateGcSafePointRequest, UpdateGcSafePointResponse,
-    UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
+    GetRegionResponse, GetStoreRequest, GetStoreResponse, IsBootstrappedRequest, IsBootstrappedResponse,
+    Region, RequestHeader, ResponseHeader, ScanRegionsRequest, ScanRegionsResponse, Store,
+    UpdateGcSafePointRequest, UpdateGcSafePointResponse, UpdateServiceGcSafePointRequest,
+    UpdateServiceGcSafePointResponse,
 };
 pub(crate) use self::messages::{Peer, RegionEpoch};
 use crate::config::{Config, ConfigError, Tls};
@@ -120,6 +121,7 @@ macro_rules! call {
 }
 
 call!(GetMembersRequest, GetMembersResponse, "/pdpb.PD/GetMembers");
+call!(IsBootstrappedRequest, IsBootstrappedResponse, "/pdpb.PD/IsBootstrapped");
 call!(GetRegionRequest, GetRegionResponse, "/pdpb.PD/GetRegion");
 call!(GetStoreRequest, GetStoreResponse, "/pdpb.PD/GetStore");
 call!(ScanRegionsRequest, ScanRegionsResponse, "/pdpb.PD/ScanRegions");
@@ -163,6 +165,12 @@ impl Pd {
             self.members.set(members);
         }
         Ok(())
+    }
+
+    /// Asks what PD knows without looking. Not for a timestamp: on that busy connection the next packet makes up for a lost one at once,
+    /// and on this one it costs what it does on those with the stores.
+    pub(crate) async fn ping(&self) -> Result<(), PdError> {
+        self.ask(|header| IsBootstrappedRequest { header }).await.map(drop)
     }
 
     /// A new client of the cluster, if PD has a leader that answers now.

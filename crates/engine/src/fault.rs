@@ -290,6 +290,10 @@ impl Engine for FaultEngine {
         self.inner.limits()
     }
 
+    async fn ping(&self) -> Result<(), ReadError> {
+        self.inner.ping().await
+    }
+
     fn take_unreached(&self) -> Vec<Bytes> {
         self.inner.take_unreached()
     }

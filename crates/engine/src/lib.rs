@@ -98,6 +98,12 @@ pub trait Engine: Send + Sync + 'static {
         Ok(Verified::default())
     }
 
+    /// One round trip that costs the other end next to nothing, and is the same for all processes: so they can compare their networks.
+    /// Bounded in time. An engine that is on one machine answers at once.
+    async fn ping(&self) -> Result<(), ReadError> {
+        Ok(())
+    }
+
     /// Keys in the places at which something was last tried in vain for its whole time, unless they were taken before. To read
     /// them costs next to nothing, in any process, and shows whether that one reaches these places. Cheap: no I/O.
     ///

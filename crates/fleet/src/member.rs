@@ -5,6 +5,7 @@ const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
 /// A process that serves clients, as it describes itself to the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(Default))]
 pub struct Member {
     /// Its name.
     pub name: String,

@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::member::Member;
 
 /// The most names that are kept: far more than there are frontends, so that nobody can fill the memory with names.
-const MEMBERS_MAX: usize = 1024;
+pub(crate) const MEMBERS_MAX: usize = 1024;
 /// For how many leases a name is remembered after its last sign of life: until then an older process with the name is
 /// known as such.
 const REMEMBERED_LEASES_MAX: u32 = 1024;

@@ -38,6 +38,8 @@ const TIKV_KEPT_BYTES_MAX: usize = 8 << 20;
 pub(crate) struct Past {
     /// For so long it lets others lead, even if nobody does.
     pub(crate) stand_after: Duration,
+    /// Whether the last one gave the lead up because it was slow.
+    pub(crate) has_straggled: bool,
     /// About when the first one started, by the engine's clock: of two processes with one name the later one stays.
     pub(crate) started_at: Duration,
     /// As they could be used last: a server that runs goes on over a mistake in their files too.
@@ -167,7 +169,7 @@ impl App {
         let (served, clock) = (store.clone(), world.clock.clone());
         let parts = server::Parts {
             config: server_config(config, engine.limits(), store.cluster_id, advertised.clone()),
-            fleet: fleet(config, peer_urls, connector),
+            fleet: fleet(config, &past, peer_urls, connector),
             store,
             engine: engine.clone(),
             clock: world.clock,
@@ -380,13 +382,15 @@ async fn open_store(
 }
 
 /// What a server needs to know that is one of several.
-fn fleet(config: &Config, peer_urls: Vec<String>, tls: Option<TlsConnector>) -> Option<Fleet> {
+fn fleet(config: &Config, past: &Past, peer_urls: Vec<String>, tls: Option<TlsConnector>) -> Option<Fleet> {
     let LeaderLease { length } = leader_lease(config)?;
     Some(Fleet {
         leader_lease: length,
         peer_urls,
         spreads: config.spreads_partitions,
         split_above: config.split_above,
+        set_aside: config.set_aside,
+        has_straggled: past.has_straggled,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         tls,
     })

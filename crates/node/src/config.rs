@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use layout::KeySpace;
 use layout::map::PartitionMap;
-use server::{ClientLimits, SplitAbove};
+use server::{ClientLimits, SetAside, SplitAbove};
 
 pub(crate) use duration::at_least as duration_at_least;
 pub use problem::Problems;
@@ -64,6 +64,8 @@ pub struct Config {
     pub spreads_partitions: bool,
     /// When the leader splits partitions by itself.
     pub split_above: SplitAbove,
+    /// What becomes of servers that straggle.
+    pub set_aside: SetAside,
     /// Where to listen; at least one.
     pub listen_client_urls: Vec<ListenUrl>,
     /// Where to listen for who asks for nothing but metrics and health.

@@ -47,7 +47,7 @@ mod watch;
 pub use config::{ClientLimits, Config};
 pub use leases::Leases;
 pub use metrics::{Metrics, metrics_page};
-pub use peer::{Departure, Fleet, SplitAbove};
+pub use peer::{Departure, Fleet, SetAside, SplitAbove};
 pub use permissions::{Permissions, PermissionsError};
 pub use serve::{Listener, ServeError, Serves};
 pub use server::{Parts, Server};

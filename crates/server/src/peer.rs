@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use base::{Clock, Shutdown, Supervisor, TaskKind};
 use engine::Engine;
-use fleet::{LinkSettings, Member, Members, Peer, Secure};
+use fleet::{Delay, LinkSettings, Member, Members, Peer, Secure, Stragglers};
 use futures_util::future::join4;
 use layout::log::Incarnation;
 use model::Revision;
@@ -45,6 +45,7 @@ use crate::tls::TlsConnector;
 pub(crate) use answers::{elsewhere, not_leading};
 pub use balance::SplitAbove;
 use feed::Feeds;
+pub use heartbeat::SetAside;
 use owners::Owners;
 use packed::Packing;
 pub(crate) use standing::Leaderless;
@@ -70,6 +71,10 @@ pub struct Fleet {
     pub spreads: bool,
     /// When the leader splits partitions by itself.
     pub split_above: SplitAbove,
+    /// What becomes of servers that straggle.
+    pub set_aside: SetAside,
+    /// Whether it comes back from [`Departure::Straggled`].
+    pub has_straggled: bool,
     /// What is needed to connect with others by TLS.
     pub tls: Option<TlsConnector>,
 }
@@ -84,6 +89,8 @@ pub enum Departure {
         /// How many others it still heard from.
         others: u32,
     },
+    /// It led, and was far slower than the others.
+    Straggled,
 }
 
 /// The server's part in a fleet.
@@ -97,6 +104,10 @@ pub(crate) struct Peers {
     pub(crate) leader: watch::Receiver<Option<Leader>>,
     /// Who lives; kept while this process leads.
     pub(crate) members: Mutex<Members>,
+    /// Who of them is slow. Locked after `members`.
+    pub(crate) stragglers: Mutex<Stragglers>,
+    /// This process's own, once it is measured.
+    pub(crate) delay: Mutex<Option<Delay>>,
     /// When this process began to lead.
     leads_since: OnceLock<Duration>,
     pub(crate) feeds: Arc<Feeds>,
@@ -220,6 +231,8 @@ impl Peers {
             leaderless,
             leader: store.leader(),
             members,
+            stragglers: Mutex::default(),
+            delay: Mutex::default(),
             leads_since: OnceLock::new(),
             feeds,
             throttle,
@@ -264,6 +277,11 @@ impl Peers {
     /// The servers of the store that were heard of lately; known to the one that leads.
     pub(crate) fn live(&self, now: Duration) -> Vec<Member> {
         self.members.lock().live(now)
+    }
+
+    /// Whether the server of this name is to own nothing, and to let others lead first.
+    fn is_set_aside(&self, name: &str) -> bool {
+        self.fleet.set_aside != SetAside::None && self.stragglers.lock().contains(name)
     }
 
     /// Whether nobody has led for long, as far as this process knows; as it changes.

@@ -104,6 +104,10 @@ func described(region *router.Region) *pdpb.Region {
 	return &pdpb.Region{Region: region.Meta, Leader: region.Leader}
 }
 
+func (*pd) IsBootstrapped(context.Context, *pdpb.IsBootstrappedRequest) (*pdpb.IsBootstrappedResponse, error) {
+	return &pdpb.IsBootstrappedResponse{Header: header(), Bootstrapped: true}, nil
+}
+
 func (s *pd) GetStore(_ context.Context, r *pdpb.GetStoreRequest) (*pdpb.GetStoreResponse, error) {
 	if refusal := s.entrance.unknown(r.GetStoreId(), clusterID); refusal != nil {
 		return refusal, nil

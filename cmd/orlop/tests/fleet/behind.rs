@@ -15,12 +15,6 @@ use crate::proxy::start_behind_proxy_with;
 /// Two partitions, with the keys `a` and `b`.
 const FLAGS: [&str; 2] = ["--initial-partition-splits=b", PATIENT];
 
-async fn until(member: &Member, metric: &str, is_so: impl Fn(u64) -> bool) {
-    while !is_so(member.metric(metric).unwrap()) {
-        long_pause().await;
-    }
-}
-
 /// A key of the leader, which is called `a`, and one of the other server, once that owns a partition.
 async fn keys_of_both(leader: &Member) -> [&'static str; 2] {
     let mut client = PartitionsClient::new(leader.connect().await);
@@ -63,10 +57,10 @@ async fn the_batches_of_leader_and_owner_wait_when_most_followers_are_behind() {
         }
     };
     let waits = async {
-        until(&leader, "orlop_leader_write_limit_bytes_per_second", |limit| limit > 0).await;
+        leader.until("orlop_leader_write_limit_bytes_per_second", |limit| limit > 0).await;
         // With one partition each, they wait for no turn.
         for member in [&leader, &owner] {
-            until(member, "orlop_batches_waiting", |batches| batches == 1).await;
+            member.until("orlop_batches_waiting", |batches| batches == 1).await;
         }
     };
     tokio::select! {
@@ -106,8 +100,8 @@ async fn a_server_with_a_slow_link_gives_up_its_partitions_and_watchers_until_it
     assert_eq!(leader.metric("orlop_leader_write_limit_bytes_per_second"), Some(0));
 
     network.set_slow(false);
-    until(&slow, "etcd_server_has_leader", |has| has == 1).await;
-    until(&slow, "orlop_partitions_owned", |owned| owned == 1).await;
+    slow.until("etcd_server_has_leader", |has| has == 1).await;
+    slow.until("orlop_partitions_owned", |owned| owned == 1).await;
     watch().await.unwrap();
     assert_eq!(get(&channel, key).await.unwrap(), "last");
 }

@@ -72,7 +72,7 @@ async fn a_server_of_a_version_too_far_away_is_refused_with_the_versions_that_go
     let mut peer = PeerClient::new(connect(&leader.peer).await);
     let mut join = async |protocol, protocol_oldest| {
         let member = Some(proto::peer::Member { name: "far".to_owned(), protocol, ..Default::default() });
-        let request = JoinRequest { cluster_id, member, protocol_oldest, leaves: false };
+        let request = JoinRequest { cluster_id, member, protocol_oldest, ..JoinRequest::default() };
         peer.join(request).await.unwrap().into_inner()
     };
     let leaders = join(1, 1).await;

@@ -7,7 +7,7 @@ use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tonic::transport::Channel;
 
-use crate::clients::{connect, free_address, http, pause};
+use crate::clients::{connect, free_address, http, long_pause, pause};
 use crate::cluster::Cluster;
 use crate::program::Program;
 
@@ -101,6 +101,13 @@ impl Member {
         let (_, metrics) = http(&self.address, "/metrics");
         let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.map(|count| count.parse().unwrap())
+    }
+
+    /// Waits until one of its metrics is so.
+    pub async fn until(&self, metric: &str, is_so: impl Fn(u64) -> bool) {
+        while !is_so(self.metric(metric).unwrap()) {
+            long_pause().await;
+        }
     }
 
     /// What it says of itself.

@@ -190,3 +190,15 @@ pub(super) struct GetGcSafePointResponse {
     #[prost(uint64, tag = "2")]
     pub(super) safe_point: u64,
 }
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct IsBootstrappedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<RequestHeader>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct IsBootstrappedResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<ResponseHeader>,
+}

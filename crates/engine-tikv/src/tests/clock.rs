@@ -91,3 +91,13 @@ async fn connecting_anew_goes_on_when_nobody_waits_for_it() {
     };
     tokio::time::timeout(Duration::from_secs(60), connected).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ping_is_answered_by_pd() {
+    let cluster = Cluster::with_faults();
+    let engine = cluster.connect().await;
+    engine.ping().await.unwrap();
+    cluster.admin("/inject?method=IsBootstrapped&kind=refuse&count=2").await;
+    assert!(matches!(engine.ping().await, Err(ReadError::Unavailable(_))));
+    engine.ping().await.unwrap();
+}

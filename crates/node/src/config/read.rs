@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use layout::KeySpace;
 use server::tls::TlsVersion;
-use server::{ClientLimits, SplitAbove};
+use server::{ClientLimits, SetAside, SplitAbove};
 use tracing::Level;
 
 use super::args::{self, Wants};
@@ -219,6 +219,7 @@ fn unset() -> Config {
         partitions: None,
         spreads_partitions: true,
         split_above: SplitAbove { writes_per_sec: 0, keys: 0 },
+        set_aside: SetAside::None,
         listen_client_urls: Vec::new(),
         listen_metrics_urls: Vec::new(),
         client_tls: TlsConfig {

@@ -2,6 +2,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use layout::KeySpace;
+use server::SetAside;
 use server::tls::TlsVersion;
 use tracing::Level;
 
@@ -537,6 +538,18 @@ pub(crate) static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "set-aside-stragglers",
+        value: "WHO",
+        default: "all",
+        family: Family::Own,
+        summary: "Which very slow servers lose their part: `all`, `followers`, `none`",
+        detail: "Only used with `--engine tikv`, where every read and watch waits for the leader and for the slowest owner of a \
+                 partition. A follower that straggles goes on serving its clients, but owns no partitions, and lets others lead \
+                 first. With `all` a leader that straggles badly gives way, and loads the store anew. With `none` they are only \
+                 named, in the leader's log and by `orlop_straggler`. Give all servers the same.",
+        set: |config, value| values::choice(value, &SET_ASIDE).map(|who| config.set_aside = who),
+    },
+    Setting {
         name: "partition-split-writes",
         value: "COUNT",
         default: "5000",
@@ -753,6 +766,8 @@ const SWITCH_POSITIONS: [(&str, bool); 2] = [("true", true), ("false", false)];
 
 const TLS_VERSIONS: [(&str, TlsVersion); 2] = [("TLS1.2", TlsVersion::Tls12), ("TLS1.3", TlsVersion::Tls13)];
 
+const SET_ASIDE: [(&str, SetAside); 3] =
+    [("all", SetAside::All), ("followers", SetAside::Followers), ("none", SetAside::None)];
 const PARTITION_OWNERS: [(&str, bool); 2] = [("all", true), ("leader", false)];
 
 const PD_CLOCK: [(&str, bool); 2] = [("advance", true), ("wait", false)];

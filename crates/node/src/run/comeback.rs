@@ -12,7 +12,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// One that has served so long has not failed at once.
 const LASTED_MIN: Duration = Duration::from_secs(60);
-/// For how many leases a leader that was cut off from the others lets them lead.
+/// For how many leases a leader that was cut off from the others, or straggled, lets them lead.
 const STAND_OFF_LEASES: u32 = 2;
 /// And for how many more for each other one that it still heard from: that one sees first that nobody leads, is cut off as well,
 /// and needs four to find out.
@@ -71,6 +71,7 @@ impl Comeback {
     ) -> Option<Duration> {
         self.is_first = false;
         self.past.stand_after = Duration::ZERO;
+        self.past.has_straggled = departure == Some(Departure::Straggled);
         if !self.can_follow(failure) {
             return None;
         }
@@ -80,6 +81,7 @@ impl Comeback {
                 let in_vain = LED_IN_VAIN_LEASES * others.min(LED_IN_VAIN_MAX);
                 self.past.stand_after = self.leader_lease * (STAND_OFF_LEASES + in_vain);
             }
+            Some(Departure::Straggled) => self.past.stand_after = self.leader_lease * STAND_OFF_LEASES,
             None => {}
         }
         if lasted >= LASTED_MIN {
@@ -132,6 +134,13 @@ mod tests {
         assert_eq!(comeback.past().stand_after, LEASE * 2);
         comeback.decide(&failure("deposed"), None, Duration::ZERO);
         assert!(comeback.past().stand_after.is_zero());
+    }
+
+    #[test]
+    fn one_that_straggled_lets_others_lead_and_knows_why() {
+        let mut comeback = one_of_several();
+        comeback.decide(&failure("straggles"), Some(Departure::Straggled), Duration::ZERO).unwrap();
+        assert_eq!((comeback.past().stand_after, comeback.past().has_straggled), (LEASE * 2, true));
     }
 
     #[test]

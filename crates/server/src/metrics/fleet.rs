@@ -1,4 +1,4 @@
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
@@ -25,6 +25,8 @@ pub(crate) struct FleetMetrics {
     pub(super) lag_secs: UnsignedGauge,
     pub(super) write_limit: UnsignedGauge,
     pub(super) batches_waiting: Gauge,
+    pub(super) delay_secs: Gauge<f64, AtomicU64>,
+    pub(super) straggler: Gauge,
     /// Questions to the leader that it has not answered.
     pub(crate) questions_failed: Counter,
     /// Times that the log was read because the leader's stream did not have what was missing.
@@ -67,6 +69,8 @@ impl FleetMetrics {
             lag_secs: UnsignedGauge::default(),
             write_limit: UnsignedGauge::default(),
             batches_waiting: Gauge::default(),
+            delay_secs: Gauge::default(),
+            straggler: Gauge::default(),
             questions_failed: Counter::default(),
             log_reads: Counter::default(),
             heartbeats_failed: Counter::default(),
@@ -90,7 +94,14 @@ impl FleetMetrics {
         registry.register("orlop_replica_lag_seconds", help, metrics.lag_secs.clone());
         let help = "What this server, which leads, lets the fleet write because most followers were behind; 0 without a limit";
         registry.register("orlop_leader_write_limit_bytes_per_second", help, metrics.write_limit.clone());
+        let help = "How long this server waits for a ping of PD, its own scheduling included: the median of the last five leases";
+        registry.register("orlop_ping_delay_seconds", help, metrics.delay_secs.clone());
         for (name, help, gauge) in [
+            (
+                "straggler",
+                "1 while the leader takes this server to be far slower than the others",
+                &metrics.straggler,
+            ),
             (
                 "batches_waiting",
                 "Batches that wait for their turns at the engine, or for the leader's write limit",

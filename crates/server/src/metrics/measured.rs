@@ -234,6 +234,10 @@ impl Engine for MeasuredEngine {
         self.engine.limits()
     }
 
+    async fn ping(&self) -> Result<(), ReadError> {
+        self.engine.ping().await
+    }
+
     fn take_unreached(&self) -> Vec<Bytes> {
         self.engine.take_unreached()
     }

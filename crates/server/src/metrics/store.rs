@@ -202,6 +202,8 @@ impl FleetMetrics {
         self.lag_revisions.set(if leads { 0 } else { behind });
         self.lag_secs.set(backend.store.lag().borrow().as_secs());
         self.write_limit.set(peers.throttle.limit().unwrap_or(0));
+        self.delay_secs.set(peers.delay.lock().map_or(0.0, |delay| delay.lasting.as_secs_f64()));
+        self.straggler.set(peers.stragglers.lock().contains(&peers.own.name).into());
         let (calls, bytes) = peers.backlog.calls_and_bytes();
         self.forwarding_calls.set(signed(calls));
         self.forwarding_bytes.set(signed(bytes));

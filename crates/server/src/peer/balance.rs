@@ -10,12 +10,12 @@ mod moves;
 mod rates;
 mod reach;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Shutdown, Supervisor, TaskKind};
-use fleet::Member;
+use fleet::{Member, Rest};
 use layout::log::Incarnation;
 use model::Key;
 use partition::{Assignments, Store};
@@ -30,10 +30,6 @@ use reach::Reach;
 
 /// How often it is looked whether something should move.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long a partition that was fetched back stays with the leader, and a member that failed to own one gets none: doubled each
-/// time, up to the maximum.
-const STAYS_MIN: Duration = Duration::from_secs(10);
-const STAYS_MAX: Duration = Duration::from_secs(1280);
 
 /// The pause after everybody was told who owns what, for each partition: that message grows with their number, and so does how
 /// many move at a time. Meanwhile the leader passes on what comes to the wrong server.
@@ -72,26 +68,6 @@ pub(crate) struct Balance {
     pub(crate) supervisor: Supervisor,
 }
 
-/// For how long something is left alone after it went wrong: longer each time.
-#[derive(Clone, Copy, Debug, Default)]
-struct Rest {
-    times: u32,
-    length: Duration,
-    until: Duration,
-}
-
-impl Rest {
-    /// Notes how often it has gone wrong by now. What comes while it is left alone belongs to the same trouble.
-    fn note(&mut self, times: u32, now: Duration) {
-        if times > self.times && now >= self.until {
-            let before = if now - self.until > STAYS_MAX { Duration::ZERO } else { self.length };
-            self.length = (before * 2).clamp(STAYS_MIN, STAYS_MAX);
-            self.until = now + self.length;
-        }
-        self.times = times;
-    }
-}
-
 /// What does not move for a while.
 #[derive(Debug, Default)]
 struct Rests {
@@ -99,9 +75,19 @@ struct Rests {
     fetched: BTreeMap<usize, Rest>,
     /// Members that were given partitions in vain.
     failed: BTreeMap<u128, Rest>,
+    /// Members that are far slower than the others.
+    straggling: BTreeSet<u128>,
 }
 
 impl Rests {
+    /// Why a member is to own nothing at this time, if so.
+    fn why_unfit(&self, member: u128, now: Duration) -> Option<&'static str> {
+        if self.straggling.contains(&member) {
+            return Some("straggles");
+        }
+        self.failed.get(&member)?.lasts(now).then_some("has failed with another one")
+    }
+
     /// Notes who of these members was given a partition in vain since the last time. Who is not there now is remembered as
     /// long as its `failures` are: its line may have broken, and will again.
     fn note_failures(
@@ -157,7 +143,8 @@ impl Balance {
                         let failures = |member| assignments.failures(member);
                         rests.note_failures(&assignments.members(), failures, self.clock.now());
                         self.note_fetched(&mut rests.fetched);
-                        self.relieve(assignments, &rests.failed);
+                        rests.straggling = self.straggling();
+                        self.relieve(assignments, &rests);
                         if !is_held_up {
                             self.move_some(assignments, (&rates, &reach), &rests);
                         }
@@ -279,27 +266,31 @@ impl Balance {
         }
     }
 
-    /// Takes back what else belongs to somebody who has failed as an owner: all others would wait for each of these partitions anew.
-    fn relieve(&self, assignments: &Assignments, failed: &BTreeMap<u128, Rest>) {
+    fn straggling(&self) -> BTreeSet<u128> {
+        let members = self.members().into_iter();
+        members
+            .filter(|member| self.peers.is_set_aside(&member.name))
+            .map(|member| member.incarnation)
+            .collect()
+    }
+
+    /// Takes back what belongs to somebody who straggles, or has failed as an owner: all others would wait for each of these partitions anew.
+    fn relieve(&self, assignments: &Assignments, rests: &Rests) {
         let now = self.clock.now();
         let owned = assignments.owners().borrow().clone();
         for (place, owner) in owned.iter().enumerate() {
-            let rests =
-                owner.and_then(|Incarnation(owner)| failed.get(&owner)).is_some_and(|rest| rest.until > now);
+            let Some(why) = owner.and_then(|Incarnation(owner)| rests.why_unfit(owner, now)) else {
+                continue;
+            };
             // What somebody wants there stays until it fails itself.
-            if rests && !assignments.is_kept(place) {
-                info!(place, "a partition is taken back: its owner has failed with another one");
+            if !assignments.is_kept(place) {
+                info!(place, "a partition is taken back: its owner {why}");
                 assignments.assign(place, None);
             }
         }
     }
 
-    fn move_some(
-        &self,
-        assignments: &Assignments,
-        (rates, reach): (&Rates, &Reach),
-        Rests { fetched, failed }: &Rests,
-    ) {
+    fn move_some(&self, assignments: &Assignments, (rates, reach): (&Rates, &Reach), rests: &Rests) {
         let (now, owners) = (self.clock.now(), assignments.owners().borrow().clone());
         // While one changes hands it counts as the leader's, and another one would go to the same member.
         let moves = |(place, owner): (usize, &Option<_>)| owner.is_none() && !assignments.is_here(place);
@@ -307,12 +298,10 @@ impl Balance {
             return;
         }
         let owning = self.owning(assignments).into_iter().map(|member| member.incarnation);
-        let can_own = |member: &u128| {
-            reach.is_reached(*member) && failed.get(member).is_none_or(|rest| rest.until <= now)
-        };
+        let can_own = |member: &u128| reach.is_reached(*member) && rests.why_unfit(*member, now).is_none();
         let members: Vec<_> = owning.filter(can_own).map(Incarnation).collect();
         let partitions = weighed(&owners, rates).enumerate().map(|(place, partition)| Partition {
-            may_go: fetched.get(&place).is_none_or(|fetched| fetched.until <= now),
+            may_go: rests.fetched.get(&place).is_none_or(|fetched| !fetched.lasts(now)),
             is_kept: assignments.is_kept(place),
             ..partition
         });
@@ -332,32 +321,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_wrong_again_is_left_alone_for_longer_until_it_has_gone_well_for_long() {
-        let (mut rest, mut now) = (Rest::default(), Duration::from_secs(10_000));
-        rest.note(1, now);
-        assert_eq!(rest.until - now, STAYS_MIN);
-        rest.note(5, now + STAYS_MIN / 2);
-        assert_eq!(rest.until - now, STAYS_MIN, "the same trouble");
-        now = rest.until;
-        rest.note(5, now);
-        assert_eq!(rest.until, now, "nothing new");
-        rest.note(6, now);
-        assert_eq!(rest.until - now, 2 * STAYS_MIN);
-        now = rest.until + 2 * STAYS_MAX;
-        rest.note(7, now);
-        assert_eq!(rest.until - now, STAYS_MIN);
-    }
-
-    #[test]
     fn who_comes_back_over_another_line_has_its_failures_behind_it_and_who_is_started_again_has_not() {
         let (mut rests, mut now) = (Rests::default(), Duration::from_secs(10_000));
         let (broken, restarted) = (Incarnation(1), Incarnation(2));
-        for (times, length) in [(1, STAYS_MIN), (2, 2 * STAYS_MIN)] {
+        for (times, length) in [(1, Duration::from_secs(10)), (2, Duration::from_secs(20))] {
             let failures = |member| if member == broken { times } else { 0 };
             rests.note_failures(&[], failures, now);
             rests.note_failures(&[broken, restarted], failures, now);
-            assert_eq!(rests.failed[&broken.0].until, now + length);
-            assert!(rests.failed[&restarted.0].until <= now);
+            let rest = rests.failed[&broken.0];
+            assert!(rest.lasts(now + length - LOOK_EVERY) && !rest.lasts(now + length));
+            assert!(!rests.failed[&restarted.0].lasts(now));
             now += length;
         }
         rests.note_failures(&[], |_| 0, now);

@@ -4,11 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fleet::Member;
+use fleet::{Delay, Member};
 use layout::system::Alarm;
 use model::{Event, EventBatch, Revision};
 use prost::Message;
 use proto::peer as wire;
+
+pub(super) fn delay_to_wire(Delay { lasting, mean }: Delay) -> wire::Delay {
+    let micros = |delay: Duration| u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
+    wire::Delay { lasting_micros: micros(lasting), mean_micros: micros(mean) }
+}
+
+pub(super) fn delay_from_wire(wire::Delay { lasting_micros, mean_micros }: wire::Delay) -> Delay {
+    Delay { lasting: Duration::from_micros(lasting_micros), mean: Duration::from_micros(mean_micros) }
+}
 
 /// A member as it is described to others.
 pub(super) fn member_to_wire(member: Member) -> wire::Member {

@@ -2,6 +2,7 @@
 
 mod complaining;
 mod probing;
+mod timing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,18 +10,20 @@ use std::time::Duration;
 
 use base::{Clock, Shutdown, before};
 use engine::Engine;
-use fleet::{Member, Refused};
+use fleet::{Comparison, Member, Refused};
 use partition::{Store, System};
 use proto::peer::{JoinRequest, JoinResponse, Refusal};
 use thiserror::Error;
 use tracing::{debug, info, warn};
 
-use super::convert::{alarm_from_wire, member_to_wire};
+use super::convert::{alarm_from_wire, delay_to_wire, member_to_wire};
 use super::protocol::{self, Spoken};
 use super::{Connection, Departure, Peers, remote};
 use complaining::Complaining;
 pub(crate) use probing::EngineUnreached;
 use probing::Probing;
+pub use timing::SetAside;
+use timing::{delay_to_report, measure_delay};
 
 /// How often a member speaks in a lease: one message may be late or lost.
 const BEATS_PER_LEASE: u32 = 4;
@@ -59,6 +62,12 @@ pub(crate) enum Left {
     /// It does not reach a part of the engine that another one does.
     #[error("{0}. Until then another server should lead")]
     EngineUnreached(EngineUnreached),
+    /// It is far slower than the others.
+    #[error(
+        "this server straggles: it waits {:.0?} for PD, and most others {:.0?} or less. Look at its processors and its network. Until \
+         then another server should lead", .0.delay, .0.usual
+    )]
+    Straggles(Comparison),
 }
 
 impl Left {
@@ -125,7 +134,12 @@ impl Heartbeat {
     }
 
     pub(crate) async fn run(mut self, engine: Arc<dyn Engine>, shutdown: Shutdown) -> Result<(), Left> {
-        let probing = Probing { peers: self.peers.clone(), engine, clock: self.clock.clone() };
+        let (peers, clock) = (self.peers.clone(), self.clock.clone());
+        if peers.fleet.has_straggled {
+            // If it leads again, nobody else could.
+            peers.stragglers.lock().leader_has_straggled(clock.now());
+        }
+        let probing = Probing { peers: peers.clone(), engine: engine.clone(), clock: clock.clone() };
         let complaining = Complaining {
             peers: self.peers.clone(),
             system: self.store.system.clone(),
@@ -139,6 +153,7 @@ impl Heartbeat {
                 left = self.beat_on() => left,
                 left = complaining.run() => left,
                 left = probing.run() => left,
+                never = measure_delay(&peers, engine.as_ref(), clock.as_ref()) => match never {},
             }
         };
         match shutdown.or(member).await {
@@ -175,21 +190,34 @@ impl Heartbeat {
 
     async fn beat(&mut self, time_max: Duration) -> Result<(), Left> {
         if self.peers.standing.leads_here() {
-            return self.beat_here();
+            self.beat_here()?;
+            return self.look_for_stragglers();
         }
         let Some(connection) = self.peers.standing.link.connection() else { return Ok(()) };
         let leader = connection.peer.clone();
         let begun = self.clock.now();
         let answer = join(&self.peers, connection, false, (self.clock.as_ref(), time_max)).await;
         match answer {
-            Ok(JoinResponse { refusal, cluster_id, members, alarms, protocol, protocol_oldest, .. }) => {
+            Ok(JoinResponse {
+                refusal,
+                cluster_id,
+                members,
+                alarms,
+                protocol,
+                protocol_oldest,
+                stragglers,
+                ..
+            }) => {
                 let id = fleet::member_id(self.peers.cluster_id, &leader.name);
                 self.peers.metrics.round_trip(id, self.clock.now().saturating_sub(begun));
                 let refusal = Refusal::try_from(refusal).unwrap_or(Refusal::NotLeading);
                 self.peers.standing.note_answer(refusal == Refusal::None);
                 if refusal == Refusal::None {
-                    let is_before = |name: &String| *name != leader.name && *name < self.peers.own.name;
-                    self.store.stand_behind(members.iter().filter(|member| is_before(&member.name)).count());
+                    self.peers.stragglers.lock().told(&leader.name, stragglers, self.clock.now());
+                    let candidates =
+                        members.iter().map(|member| member.name.as_str()).filter(|name| *name != leader.name);
+                    let is_set_aside = |name: &str| self.peers.is_set_aside(name);
+                    self.store.stand_behind(place_among(candidates, &self.peers.own.name, is_set_aside));
                     self.reached.store(true, Ordering::Relaxed);
                     hear_of(&self.store.system, alarms);
                 }
@@ -258,9 +286,20 @@ impl Heartbeat {
         }
     }
 
+    fn look_for_stragglers(&self) -> Result<(), Left> {
+        let (peers, now) = (&self.peers, self.clock.now());
+        let (live, delay) = (peers.live(now), *peers.delay.lock());
+        let mut stragglers = peers.stragglers.lock();
+        stragglers.reported(peers.own.incarnation, delay);
+        let slow =
+            stragglers.judge(&live, &peers.own, now).filter(|_| peers.fleet.set_aside == SetAside::All);
+        slow.and_then(|slow| Left::Straggles(slow).if_replaceable(peers)).map_or(Ok(()), Err)
+    }
+
     fn leave(&self, left: &Left) {
         let departure = match left {
             Left::Refused(reason) => Departure::Refused(reason.clone()),
+            Left::Straggles(_) => Departure::Straggled,
             Left::CutOff | Left::Unreached { .. } | Left::EngineUnreached(_) => {
                 Departure::CutOff { others: self.peers.members.lock().others_heard(self.clock.now()) }
             }
@@ -285,6 +324,16 @@ pub(crate) async fn all_members(peers: &Peers, clock: &dyn Clock) -> Vec<Member>
     let since = *peers.leads_since.get_or_init(|| clock.now());
     clock.sleep_until(since + peers.fleet.leader_lease / BEATS_PER_LEASE).await;
     peers.live(clock.now())
+}
+
+/// How many come before this server of those who would lead next: they go by their names, and stragglers last.
+fn place_among<'a>(
+    candidates: impl Iterator<Item = &'a str>,
+    own: &str,
+    is_set_aside: impl Fn(&str) -> bool,
+) -> usize {
+    let own = (is_set_aside(own), own);
+    candidates.filter(|&name| (is_set_aside(name), name) < own).count()
 }
 
 fn hear_of(system: &System, alarms: Vec<i32>) {
@@ -315,7 +364,8 @@ async fn join(
 ) -> Result<JoinResponse, String> {
     let member = Some(member_to_wire(peers.own.clone()));
     let protocol_oldest = protocol::OWN.oldest;
-    let request = JoinRequest { cluster_id: peers.cluster_id, member, leaves, protocol_oldest };
+    let delay = delay_to_report(peers).map(delay_to_wire);
+    let request = JoinRequest { cluster_id: peers.cluster_id, member, leaves, protocol_oldest, delay };
     let answered = before(clock, clock.now() + time_max, remote::client(connection).join(request)).await;
     answered.ok_or("no answer in time")?.map(tonic::Response::into_inner).map_err(|status| status.to_string())
 }
@@ -334,5 +384,11 @@ mod tests {
         assert_eq!(believed_at(leases.shorter / BEATS_PER_LEASE), Some(leases.longer * WRONG_CLUSTER_LEASES));
         let sleep = Duration::from_secs(3_600);
         assert_eq!(believed_at(sleep), Some(sleep * WRONG_CLUSTER_MAX), "time alone is not enough");
+    }
+
+    #[test]
+    fn a_straggler_lets_all_others_lead_first() {
+        let all = ["a", "b", "c"];
+        assert_eq!(all.map(|own| place_among(all.into_iter(), own, |name| name == "a")), [2, 0, 1]);
     }
 }

@@ -28,7 +28,7 @@ use tonic::codegen::Service;
 use tonic::{Request, Response, Status};
 use tracing::{debug, info, warn};
 
-use super::convert::{batch_to_wire, member_from_wire, member_to_wire, revision_from_wire};
+use super::convert::{batch_to_wire, delay_from_wire, member_from_wire, member_to_wire, revision_from_wire};
 use super::feed::{Feed, FeedEnd, Subscribed, Subscriber};
 use super::own::{from_owner, to_owner_to_wire};
 use super::packed::serving::{self, ForMembers};
@@ -130,9 +130,12 @@ impl PeerService {
             members.left(&member.name, member.incarnation);
             return Refusal::None;
         }
-        let name = member.name.clone();
+        let (name, incarnation) = (member.name.clone(), member.incarnation);
         match members.heard(member, self.backend.clock.now()) {
-            Ok(()) => Refusal::None,
+            Ok(()) => {
+                peers.stragglers.lock().reported(incarnation, request.delay.map(delay_from_wire));
+                Refusal::None
+            }
             Err(refused) => {
                 warn!(member = name, error = %refused, "a member is refused");
                 match refused {
@@ -160,6 +163,7 @@ impl Peer for PeerService {
             alarms: self.backend.store.system.alarms().into_iter().map(|alarm| alarm as i32).collect(),
             protocol: protocol::OWN.version,
             protocol_oldest: protocol::OWN.oldest,
+            stragglers: self.peers.stragglers.lock().names(),
         }))
     }
 

@@ -1,0 +1,59 @@
+//! One server is far slower than the others (ADR 0048).
+
+use std::time::Duration;
+
+use base::{Clock, SystemClock};
+use rustix::process::Signal;
+
+use crate::clients::{get, put};
+use crate::cluster::Cluster;
+use crate::members::{Member, STEADY, members_with};
+
+/// Three partitions.
+const FLAGS: [&str; 2] = ["--initial-partition-splits=b,c", STEADY];
+const OWNED: &str = "orlop_partitions_owned";
+
+/// The server stands still most of the time, and never for long enough to be taken for dead.
+async fn while_it_straggles(member: &Member, work: impl Future<Output = ()>) {
+    let throttle = async {
+        loop {
+            for (signal, millis) in [(Signal::STOP, 600), (Signal::CONT, 100)] {
+                member.program.signal(signal);
+                SystemClock.sleep(Duration::from_millis(millis)).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = throttle => {}
+        () = work => {}
+    }
+    member.program.signal(Signal::CONT);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_straggles_owns_nothing_until_it_is_quick_again() {
+    let cluster = Cluster::start();
+    let [leader, slow, other] = members_with(&cluster, ["a", "b", "c"], &FLAGS).await;
+    slow.until(OWNED, |owned| owned == 1).await;
+    while_it_straggles(&slow, other.until(OWNED, |owned| owned == 2)).await;
+    slow.until("orlop_straggler", |is| is == 1).await;
+    assert_eq!([&leader, &slow].map(|member| member.metric(OWNED)), [Some(1), Some(0)]);
+    let channel = slow.connect().await;
+    put(&channel, "key", "1").await.unwrap();
+    assert_eq!(get(&channel, "key").await.unwrap(), "1");
+    slow.until(OWNED, |owned| owned == 1).await;
+    slow.until("orlop_straggler", |is| is == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_straggles_gives_way_and_comes_back_as_a_straggler() {
+    let cluster = Cluster::start();
+    let [mut slow, next] = members_with(&cluster, ["a", "b"], &FLAGS).await;
+    put(&slow.connect().await, "key", "1").await.unwrap();
+    while_it_straggles(&slow, next.until("etcd_server_is_leader", |leads| leads == 1)).await;
+    slow.program.log_line("this server straggles");
+    slow.program.log_line("store loaded");
+    slow.ready().await;
+    slow.until("orlop_straggler", |is| is == 1).await;
+    assert_eq!(get(&slow.connect().await, "key").await.unwrap(), "1");
+}
