@@ -12,9 +12,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::connection::Error;
+use crate::system::send_signal;
 use stacks::Stacks;
 
 /// Samples a second and thread: odd, so that nothing that happens every millisecond is always met or always missed.
@@ -85,9 +86,7 @@ impl Profile {
     }
 
     async fn stop(&mut self) -> Result<(), Error> {
-        if let Some(pid) = i32::try_from(self.perf.id()).ok().and_then(Pid::from_raw) {
-            kill_process(pid, Signal::INT)?;
-        }
+        send_signal(self.perf.id(), Signal::INT)?;
         let deadline = SystemClock.now() + END_TIME_MAX;
         while self.perf.try_wait()?.is_none() {
             if SystemClock.now() > deadline {

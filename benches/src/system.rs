@@ -20,6 +20,7 @@ use crate::cost::{self, Cost};
 use crate::requests;
 use arguments::PeerUrls;
 use child::Child;
+pub(crate) use child::send_signal;
 use network::Network;
 use tikv::{Tikv, TikvOptions};
 use tls::Tls;

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use base::{Clock, SystemClock};
 use proto::etcdserverpb::{StatusRequest, StatusResponse};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::Stage;
 use super::objects::{Objects, Reads, creating, reading};
 use crate::connection::{Connection, Endpoint, Error, Link};
 use crate::drive::Pace;
 use crate::requests::PODS;
+use crate::system::send_signal;
 
 /// Which server is slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,13 +52,12 @@ pub(super) async fn play(stage: &mut Stage<'_>, role: Role, value_bytes: usize) 
     let place = place_of(role, &others).await?;
     others.remove(place);
     stage.link = Rc::new(Link::open(&others, stage.connections).await?);
-    let pid = stage.running.pids().get(place).and_then(|&pid| Pid::from_raw(pid.try_into().ok()?));
-    let pid = pid.ok_or("the server has no process")?;
+    let pid = *stage.running.pids().get(place).ok_or("the server has no process")?;
     let played = tokio::select! {
         played = measure(stage, role.rows(), value_bytes) => played,
         Err(error) = throttle(pid) => Err(error),
     };
-    kill_process(pid, Signal::CONT)?;
+    send_signal(pid, Signal::CONT)?;
     played
 }
 
@@ -76,10 +76,10 @@ async fn measure(
     tokio::try_join!(creating(stage, &new, steady), stage.measure(get, gets)).map(drop)
 }
 
-async fn throttle(pid: Pid) -> Result<Infallible, Error> {
+async fn throttle(pid: u32) -> Result<Infallible, Error> {
     loop {
         for (signal, length) in [(Signal::STOP, STANDS), (Signal::CONT, RUNS)] {
-            kill_process(pid, signal)?;
+            send_signal(pid, signal)?;
             SystemClock.sleep(length).await;
         }
     }

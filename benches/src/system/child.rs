@@ -62,8 +62,8 @@ impl Child {
     /// Ends it: with SIGKILL, or with SIGTERM and, when that takes too long, SIGKILL. Returns when it has ended.
     pub(super) async fn stop(&mut self, kill: bool) -> Result<(), Error> {
         let deadline = SystemClock.now() + STOP_TIME_MAX;
-        if !kill && let Some(pid) = i32::try_from(self.pid()).ok().and_then(Pid::from_raw) {
-            kill_process(pid, Signal::TERM)?;
+        if !kill {
+            send_signal(self.pid(), Signal::TERM)?;
             while SystemClock.now() < deadline {
                 if self.process.try_wait()?.is_some() {
                     return Ok(());
@@ -75,6 +75,12 @@ impl Child {
         self.process.wait()?;
         Ok(())
     }
+}
+
+/// Sends a signal to the process with this id.
+pub(crate) fn send_signal(pid: u32, signal: Signal) -> Result<(), Error> {
+    let pid = Pid::from_raw(pid.try_into()?).ok_or("no process has the id 0")?;
+    Ok(kill_process(pid, signal)?)
 }
 
 impl Drop for Child {
