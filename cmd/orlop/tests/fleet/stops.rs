@@ -126,11 +126,16 @@ async fn a_leader_that_is_replaced_while_it_stops_has_not_failed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_others_hear_the_last_writes_of_a_leader_that_stops_from_that_leader() {
     let cluster = Cluster::with_faults();
-    let [leader, mut next] =
+    let [mut leader, mut next] =
         members_with(&cluster, ["a", "b"], &[PATIENT, "--scrub-bytes-per-second=0"]).await;
     next.program.log_line("following the leader");
     let writing = begin_a_slow_commit(&cluster, &leader).await;
     leader.program.signal(Signal::TERM);
+    leader.program.log_line("asked to stop");
+    // It notices the goodbye with its next call. On a slow machine the commit may be over before.
+    while next.status().await.leader != 0 && !next.leads().await {
+        pause().await;
+    }
     writing.await.unwrap();
     next.program.log_line("this server leads the store");
     assert!(get(&next.connect().await, "k").await.is_some());

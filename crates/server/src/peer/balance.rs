@@ -329,7 +329,7 @@ mod tests {
             rests.note_failures(&[], failures, now);
             rests.note_failures(&[broken, restarted], failures, now);
             let rest = rests.failed[&broken.0];
-            assert!(rest.lasts(now + length - LOOK_EVERY) && !rest.lasts(now + length));
+            assert!(rest.lasts(now + length - Duration::from_nanos(1)) && !rest.lasts(now + length));
             assert!(!rests.failed[&restarted.0].lasts(now));
             now += length;
         }
