@@ -3,6 +3,7 @@
 mod disk;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::collections::VecDeque;
 use std::io;

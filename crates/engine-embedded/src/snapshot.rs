@@ -2,10 +2,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::{give_way, in_own_task};
+use base::give_way;
 use bytes::Bytes;
 use engine::{ReadError, Scan, ScanPage, Snapshot};
-use tokio::sync::Semaphore;
 
 use crate::queue::Request;
 use crate::read::{Files, Memory, Reach, Wanted, in_order};
@@ -100,7 +99,7 @@ async fn read<T: Send + 'static>(
         tokio::task::yield_now().await;
         give_way();
     }
-    let (fs, disk) = (shared.fs.clone(), shared.disk.clone());
+    let (fs, disk, records) = (shared.fs.clone(), shared.disk.clone(), wanted.len() - done);
     let rest = move || {
         files
             .read(fs.as_ref(), &disk, &wanted[done..], (memory, reach), |slot, value| {
@@ -108,26 +107,7 @@ async fn read<T: Send + 'static>(
             })
             .map(|()| slots)
     };
-    in_turn(shared.disk.turns.clone(), rest).await
-}
-
-/// Reads on a thread for blocking work, with one of `turns`, also while the caller is not polled.
-async fn in_turn<T: Send + 'static>(
-    turns: Arc<Semaphore>,
-    read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
-) -> Result<T, ReadError> {
-    let reading = in_own_task(async move {
-        let turn = turns.acquire_owned().await;
-        tokio::task::spawn_blocking(move || {
-            // Also when nobody waits for it any more.
-            let _turn = turn;
-            read()
-        })
-        .await
-    });
-    let given_up = |reason: String| ReadError::Unavailable(format!("the read was given up: {reason}"));
-    let read = reading.await.map_err(|stopped| given_up(stopped.to_string()))?;
-    read.map_err(|error| given_up(error.to_string()))?
+    shared.disk.turns.read(records, rest).await
 }
 
 /// How many of these values are read before others have their turn.
@@ -269,24 +249,5 @@ impl EmbeddedSnapshot {
         let put = |records: &mut Vec<(Bytes, Bytes)>, slot: usize, value| records[slot].1 = value;
         let records = read(&self.shared, (files, wanted), (Memory::Own, self.reach), records, put).await?;
         Ok(ScanPage { records, next })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::pin::pin;
-    use std::task::{Context, Waker};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn who_waits_for_a_turn_and_is_not_polled_keeps_nobody_from_the_disk() {
-        let turns = Arc::new(Semaphore::new(0));
-        let stalled = pin!(in_turn(turns.clone(), || Ok(1)));
-        assert!(stalled.poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        turns.add_permits(1);
-        // A backstop: nothing here takes time.
-        let next = tokio::time::timeout(Duration::from_secs(60), in_turn(turns, || Ok(2))).await;
-        assert_eq!(next.expect("its turn comes").unwrap(), 2);
     }
 }

@@ -8,12 +8,10 @@ use std::time::Duration;
 use base::Clock;
 use foldhash::HashMap;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
+use super::turns::Turns;
 use crate::fs::File;
 
-/// Reads that wait for the disk at a time, each with a thread: about what a solid-state disk works on at once.
-pub(super) const DISK_READS_MAX: usize = 32;
 /// Places that all readers together have asked the disk for, but one each at least. Each write of a commit waits behind them.
 pub(super) const ASKED_MAX: usize = 8;
 /// What is read around a record. A volume in a cloud counts operations: AWS's gp3 allows 3,000 and 125 MiB a second, so 43 KiB cost
@@ -27,8 +25,7 @@ pub(super) const UNSEEN_MAX: u64 = 7;
 
 /// What all readers of an engine have in common.
 pub(crate) struct Disk {
-    /// One permit for each read that may wait for the disk.
-    pub(crate) turns: Arc<Semaphore>,
+    pub(crate) turns: Turns,
     clock: Arc<dyn Clock>,
     stretches: Mutex<Stretches>,
 }
@@ -52,13 +49,12 @@ impl Stretches {
 
 impl Disk {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Disk {
-        Disk { turns: Arc::new(Semaphore::new(DISK_READS_MAX)), clock, stretches: Mutex::default() }
+        Disk { turns: Turns::new(), clock, stretches: Mutex::default() }
     }
 
     /// For how many places a reader may have asked now.
     pub(super) fn share(&self) -> usize {
-        let readers = DISK_READS_MAX - self.turns.available_permits();
-        (ASKED_MAX / readers.max(1)).max(1)
+        (ASKED_MAX / self.turns.readers().max(1)).max(1)
     }
 
     /// The stretches that these bytes of a segment lie in, for the caller to read; nothing if all were read lately.

@@ -6,7 +6,8 @@ use base::ManualClock;
 use engine::Engine;
 use parking_lot::Mutex;
 
-use super::disk::{ASKED_MAX, DISK_READS_MAX, STRETCH_BYTES, STRETCHES_PERIOD, UNSEEN_MAX};
+use super::disk::{ASKED_MAX, STRETCH_BYTES, STRETCHES_PERIOD, UNSEEN_MAX};
+use super::turns::DISK_READS_MAX;
 use super::*;
 use crate::format::FrameWriter;
 use crate::fs::sim::SimFs;
@@ -176,7 +177,7 @@ fn what_the_system_did_not_keep_is_not_read_around_again_for_a_while() {
 fn readers_share_a_short_queue_at_the_disk() {
     for (readers, share) in [(1, ASKED_MAX), (2, ASKED_MAX / 2), (DISK_READS_MAX, 1)] {
         let segment = Segment::new();
-        let _turns = segment.disk.turns.try_acquire_many(readers as u32).unwrap();
+        let _turns = segment.disk.turns.of_all.try_acquire_many(readers as u32).unwrap();
         segment.read((0..RECORDS).step_by(100));
         // One place in eight is three reads.
         let most = segment.evict().most_under_way;
