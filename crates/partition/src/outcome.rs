@@ -1,6 +1,7 @@
 use bytes::Bytes;
 use model::{RangeOp, ReadRevision, Revision};
 
+use crate::range::select;
 use crate::values::Found;
 
 /// What a transaction did and answers.
@@ -34,6 +35,19 @@ impl BranchOutcome<Unread, Found> {
             OpOutcome::Put { .. } | OpOutcome::Delete { .. } => false,
             OpOutcome::Txn(nested) => nested.reads_above(revision),
         })
+    }
+
+    /// Lets go of what its ranges have found and do not answer with: see [`select`].
+    pub(crate) fn select(&mut self) {
+        for op in &mut self.ops {
+            match op {
+                OpOutcome::Range {
+                    outcome: Unread { op, listing: Listing::Found { found, .. } }, ..
+                } => select(op, found),
+                OpOutcome::Range { .. } | OpOutcome::Put { .. } | OpOutcome::Delete { .. } => {}
+                OpOutcome::Txn(nested) => nested.select(),
+            }
+        }
     }
 
     /// It changed nothing, and says that it saw the state at `revision`.

@@ -59,7 +59,29 @@ pub(crate) fn certain_bytes(op: &RangeOp, found: &[Found]) -> usize {
     }
 }
 
-/// Makes the answer to `op` from the versions found in the state at a revision and the number of keys in the range.
+/// Filters and sorts the versions that were found, as far as that needs no values, and keeps one more than the limit. Once, and before
+/// anything is waited for: a range of a million keys may answer with one.
+pub(crate) fn select(op: &RangeOp, found: &mut Vec<Found>) {
+    if is_in_key_order(op) {
+        return;
+    }
+    without_holding_up(found.len() > SORTED_IN_TURN_MAX, || {
+        found.retain(|found| op.filter.admits(found.meta.create_revision, found.meta.mod_revision));
+        match op.target {
+            SortTarget::Version => sort(found, op.order, |found| found.meta.version),
+            SortTarget::Create => sort(found, op.order, |found| found.meta.create_revision),
+            SortTarget::Mod => sort(found, op.order, |found| found.meta.mod_revision),
+            SortTarget::Key if op.order == SortOrder::Descend => found.reverse(),
+            SortTarget::Key | SortTarget::Value => {}
+        }
+        if op.limit > 0 && op.target != SortTarget::Value {
+            found.truncate(op.limit.saturating_add(1));
+        }
+        found.shrink_to_fit();
+    });
+}
+
+/// Makes the answer to `op` from the versions [selected](select) in the state at a revision and the number of keys in the range.
 pub(crate) async fn finish(
     op: &RangeOp,
     mut found: Vec<Found>,
@@ -67,40 +89,19 @@ pub(crate) async fn finish(
     (values, at): (&Values, Revision),
     class: ReadClass,
 ) -> Result<RangeOutcome, ReadFailure> {
-    if op.filter != RangeFilter::default() {
-        found.retain(|found| op.filter.admits(found.meta.create_revision, found.meta.mod_revision));
-    }
-    let order = match op.order {
-        SortOrder::None if op.target != SortTarget::Key => SortOrder::Ascend,
-        order => order,
-    };
     if op.target == SortTarget::Value {
         let key_values = values.load_answer(found, false, at, class).await?;
         let is_long = key_values.len() > SORTED_IN_TURN_MAX;
-        return without_holding_up(is_long, || sort_by_value(op, order, key_values, count));
+        return without_holding_up(is_long, || sort_by_value(op, key_values, count));
     }
-    let more = without_holding_up(found.len() > SORTED_IN_TURN_MAX, || {
-        match op.target {
-            SortTarget::Version => sort(&mut found, order, |found| found.meta.version),
-            SortTarget::Create => sort(&mut found, order, |found| found.meta.create_revision),
-            SortTarget::Mod => sort(&mut found, order, |found| found.meta.mod_revision),
-            SortTarget::Key if order == SortOrder::Descend => found.reverse(),
-            SortTarget::Key | SortTarget::Value => {}
-        }
-        cut(&mut found, op.limit)
-    });
+    let more = cut(&mut found, op.limit);
     Ok(RangeOutcome { versions: values.load_answer(found, op.keys_only, at, class).await?, more, count })
 }
 
-fn sort_by_value(
-    op: &RangeOp,
-    order: SortOrder,
-    key_values: Vec<Bytes>,
-    count: usize,
-) -> Result<RangeOutcome, ReadFailure> {
+fn sort_by_value(op: &RangeOp, key_values: Vec<Bytes>, count: usize) -> Result<RangeOutcome, ReadFailure> {
     let with_value = |key_value| (value_of(&key_value).unwrap_or_default(), key_value);
     let mut versions: Vec<_> = key_values.into_iter().map(with_value).collect();
-    sort(&mut versions, order, |(value, _)| value.clone());
+    sort(&mut versions, op.order, |(value, _)| value.clone());
     let more = cut(&mut versions, op.limit);
     let strip = |key_value: Bytes| match op.keys_only {
         true => layout::object::without_value(&key_value).map_err(|why| ReadFailure::Corrupt(why.to_owned())),
@@ -110,11 +111,10 @@ fn sort_by_value(
     Ok(RangeOutcome { versions, more, count })
 }
 
-/// Equal ones stay in the order of their keys.
+/// By something else than keys: then no order is an ascending one. Equal ones stay in the order of their keys.
 fn sort<T, K: Ord>(versions: &mut [T], order: SortOrder, key: impl Fn(&T) -> K) {
     match order {
-        SortOrder::None => {}
-        SortOrder::Ascend => versions.sort_by_key(key),
+        SortOrder::None | SortOrder::Ascend => versions.sort_by_key(key),
         SortOrder::Descend => versions.sort_by_key(|version| Reverse(key(version))),
     }
 }

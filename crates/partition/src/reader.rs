@@ -18,7 +18,7 @@ use crate::ANSWER_BYTES_MAX;
 use crate::error::ReadFailure;
 use crate::outcome::RangeOutcome;
 use crate::pins::Pin;
-use crate::range::{certain_bytes, finish, value_bytes, versions_needed, wants_values};
+use crate::range::{certain_bytes, finish, select, value_bytes, versions_needed, wants_values};
 use crate::state::{Rest, Shared};
 use crate::values::{Found, ReadClass};
 pub use extent::Extent;
@@ -152,6 +152,7 @@ impl View {
         {
             self.remember_rest(&rest, count - op.limit);
         }
+        select(op, &mut found);
         Ok(Listed { view: self, op, found, count })
     }
 

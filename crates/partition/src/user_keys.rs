@@ -232,7 +232,8 @@ impl UserKeys {
         let (commands, partitions) =
             self.shared.look_up(|map| (self.commands.for_txn(&txn, map), map.count()));
         let command = |reply| Command::Txn(txn, Reply { partitions, ..reply });
-        let evaluated = self.ask(&commands, weight_bytes, command).await?;
+        let mut evaluated = self.ask(&commands, weight_bytes, command).await?;
+        evaluated.branch.select();
         Ok(CarriedOut { keys: self, evaluated, pin })
     }
 

@@ -346,7 +346,8 @@ fn answered(subject: &Subject, branch: BranchOutcome<Unread, Found>) -> (bool, V
 }
 
 fn ranged(subject: &Subject, op: RangeOp, listing: Listing) -> ModelRange {
-    let Listing::Found { found, count } = listing else { return ModelRange::Older };
+    let Listing::Found { mut found, count } = listing else { return ModelRange::Older };
+    crate::range::select(&op, &mut found);
     let found = found.into_iter().map(|found| subject.resolve(found)).collect();
     let answer = finish(&op, found, count, (&subject.nothing_stored, subject.newest), ReadClass::Normal);
     let RangeOutcome { versions, more, count } = futures_ready(answer).unwrap();

@@ -59,6 +59,7 @@ fn value_bytes(branch: &BranchOutcome<Unread, Found>) -> usize {
         OpOutcome::Range { outcome: Unread { op, listing: Listing::Found { found, .. } }, .. } => {
             crate::range::value_bytes(op, found)
         }
+        OpOutcome::Range { outcome, .. } if outcome.op.count_only => 0,
         OpOutcome::Range { .. } => OLDER_BYTES,
         OpOutcome::Put { previous, .. } => previous.as_ref().map_or(0, |found| found.len(false)),
         OpOutcome::Delete { previous, .. } => previous.iter().map(|found| found.len(false)).sum(),

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use futures_util::stream::{BoxStream, TryStreamExt};
-use model::{Op, RangeOp, ReadRevision, Revision, Txn};
+use model::{Op, RangeOp, ReadRevision, Revision, SortTarget, Txn};
 use partition::{RangeOutcome, ReadFailure, TxnOutcome, UserKeys};
 use prost::Message;
 use proto::codec::PREFIX_BYTES;
@@ -54,10 +54,11 @@ impl KvService {
         access.read(&op.range)?;
         self.0.hot.read(op.range.start());
         let (backend, mut _turn) = (&self.0, None);
-        if !op.range.is_single() {
+        // How large an old value is may be known only when it is read.
+        if !op.range.is_single() || op.revision != ReadRevision::Latest {
             own_task().await;
             // A count holds no more than a page does.
-            _turn = backend.begin_list(&extensions, op.count_only || is_page(&op)).await?;
+            _turn = backend.begin_list(&extensions, !is_list(&op) || is_page(&op)).await?;
         }
         backend.metrics.mvcc.ranges.inc();
         match read(backend, &op, serializable, Turns::of(&extensions)).await? {
@@ -119,9 +120,12 @@ async fn carry_out(
     txn: Txn,
     turns: Option<&Turns>,
 ) -> Result<(TxnOutcome, Option<AnswerRoom>), Status> {
+    let held = keys_held(&txn);
     // In boxes, as all that is rare here.
-    let _turn =
-        OptionFuture::from(turns.filter(|_| lists_all(&txn)).map(|turns| Box::pin(turns.list(false)))).await;
+    let _turn = OptionFuture::from(
+        turns.filter(|_| held > 1).map(|turns| Box::pin(turns.list(held <= PAGE_KEYS_MAX))),
+    )
+    .await;
     let done = keys.carry_out(txn).await.map_err(failure::txn)?;
     let bytes = done.value_bytes();
     let room = turns.filter(|_| Turns::is_large(bytes)).map(|turns| Box::pin(turns.answer(bytes)));
@@ -129,14 +133,17 @@ async fn carry_out(
     Ok((done.load().await.map_err(failure::txn)?, room))
 }
 
-/// Whether some way through a transaction answers with all keys of a range. A lock's asks for the first one.
-fn lists_all(txn: &Txn) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        Op::Range(op) => is_list(op) && !(1..=PAGE_KEYS_MAX).contains(&op.limit),
-        Op::Delete(op) => op.return_previous && !op.range.is_single(),
-        Op::Put(_) => false,
-        Op::Txn(nested) => lists_all(nested),
-    })
+/// The most keys that one operation on some way through a transaction holds until it is answered. A lock's asks for the first one.
+fn keys_held(txn: &Txn) -> usize {
+    let of_op = |op: &Op| match op {
+        Op::Range(op) if !is_list(op) => 1,
+        Op::Range(op) if op.limit == 0 || op.target == SortTarget::Value => usize::MAX,
+        Op::Range(op) => op.limit,
+        Op::Delete(op) if op.return_previous && !op.range.is_single() => usize::MAX,
+        Op::Delete(_) | Op::Put(_) => 1,
+        Op::Txn(nested) => keys_held(nested),
+    };
+    txn.success.iter().chain(&txn.failure).map(of_op).max().unwrap_or(0)
 }
 
 /// What a read has found.
@@ -310,5 +317,23 @@ mod tests {
         // By value.
         assert!(!is_page(RangeRequest { limit: 1, sort_target: 4, sort_order: 1, ..page.clone() }));
         assert!(!is_page(RangeRequest { limit: 1, min_mod_revision: 7, ..page }));
+    }
+
+    #[test]
+    fn a_transaction_holds_the_keys_of_its_limit_unless_it_sorts_by_values() {
+        let held = |limit, sort_target| {
+            let range = RangeRequest {
+                key: "a".into(),
+                range_end: "b".into(),
+                limit,
+                sort_target,
+                sort_order: 1,
+                ..RangeRequest::default()
+            };
+            keys_held(&Txn::only(Op::Txn(Txn::only(Op::Range(from_proto::range(range).unwrap())))))
+        };
+        let (by_creation, by_value) = (2, 4);
+        assert_eq!([1, 500, 0].map(|limit| held(limit, by_creation)), [1, 500, usize::MAX]);
+        assert_eq!(held(1, by_value), usize::MAX);
     }
 }

@@ -7,7 +7,7 @@ use prost::Message;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest, TxnRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, TxnRequest,
     WatchCreateRequest, WatchProgressRequest, WatchRequest,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -230,6 +230,47 @@ async fn large_answers_are_made_as_those_before_them_are_taken() {
             while !narrow.answered().await {}
         }
     }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_transaction_takes_room_for_what_it_answers_with_and_not_for_what_it_sorts_or_counts() {
+    let server = TestServer::start().await;
+    for key in 0..100 {
+        server.put(&format!("k{key}"), &"v".repeat(20_000)).await;
+    }
+    let of_lock = RangeRequest { limit: 1, sort_target: 2, sort_order: 1, ..range_of("k", "l") };
+    for range in [of_lock, RangeRequest { count_only: true, revision: 2, ..range_of("k", "l") }] {
+        let txn = TxnRequest { success: vec![op(Request::RequestRange(range))], ..TxnRequest::default() };
+        let mut narrow = Narrow::connect(server.address, 1).await;
+        for _ in 0..LARGE_AT_A_TIME {
+            narrow.ask("POST", "/etcdserverpb.KV/Txn", Some(&message_of(&txn))).await;
+            assert!(narrow.answered().await);
+        }
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn of_many_gets_at_a_forgotten_revision_few_hold_their_values_while_they_wait() {
+    const IN_MEMORY: u64 = LARGE_AT_A_TIME as u64 + 256;
+    let server = TestServer::start().await;
+    server.put("k", &"v".repeat(1 << 20)).await;
+    server.put("k", "").await;
+    let server = server.restart().await;
+    let mut narrow = Narrow::connect(server.address, 1).await;
+    let old = message_of(&RangeRequest { revision: 2, ..range_of("k", "") });
+    for _ in 0..2 * IN_MEMORY {
+        narrow.ask("POST", "/etcdserverpb.KV/Range", Some(&old)).await;
+    }
+    narrow.frames_so_far().await;
+    let begun = format!("etcd_mvcc_range_total {IN_MEMORY}\n");
+    let have_begun = async || server.get("/metrics").await.1.contains(&begun);
+    eventually(async || have_begun().await.then_some(())).await;
+    for _ in 0..20 {
+        assert!(have_begun().await, "more have");
+    }
+    drop(narrow);
     server.stop().await;
 }
 
