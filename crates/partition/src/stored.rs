@@ -98,7 +98,8 @@ impl StoredState {
     /// Those of one partition. All changes of a revision in it are in one slot; slots without changes may lie behind it.
     async fn deleted_in(&self, partition: PartitionId, revision: Revision) -> Result<Vec<Key>, ReadFailure> {
         let span = self.log.space.log_span(partition, Slot(0));
-        let mut pages = page_of(span, Direction::Backward).pages();
+        // One by one: for a page that does not fill, TiKV passes over all slots that were trimmed.
+        let mut pages = Scan { records_max: 1, ..page_of(span, Direction::Backward) }.pages();
         while let Some(page) = pages.next(self.log.snapshot.as_ref()).await? {
             for (key, value) in &page {
                 let record = self.log.space.decode_log(key, value)?;
