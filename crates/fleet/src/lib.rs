@@ -20,8 +20,8 @@ mod stragglers;
 pub use asks::{Asks, NotAsked, asks};
 pub use delay::{Delay, DelayMeter};
 pub use link::{
-    CLUSTER_HEADER, Connection, Link, LinkDriver, LinkSettings, Peer, PeerUrl, PeerUrlError, Secure, Stream,
-    Unsent, bound_unsent, introduction, link,
+    CLUSTER_HEADER, Connection, Link, LinkDriver, LinkSettings, Peer, PeerUrl, PeerUrlError, Resolver,
+    Secure, Stream, Unsent, bound_unsent, introduction, link,
 };
 pub use member::{Member, member_id};
 pub use members::{Members, Refused};

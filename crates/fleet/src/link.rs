@@ -2,6 +2,7 @@
 
 mod dial;
 mod introduction;
+mod resolver;
 mod url;
 
 use std::fmt::{self, Display, Formatter};
@@ -29,11 +30,11 @@ use tracing::{debug, info, warn};
 pub use dial::bound_unsent;
 use introduction::Met;
 pub use introduction::{CLUSTER_HEADER, introduction};
+use resolver::LOOK_UP_PATIENCE;
+pub use resolver::Resolver;
 pub use url::{PeerUrl, PeerUrlError};
 
-/// How long finding the addresses of a name may take: glibc asks the next name server after 5 s, and there may be three.
-const LOOK_UP_TIME_MAX: Duration = Duration::from_secs(15);
-/// How long a connection may take to come about then.
+/// How long a connection may take to come about, once the addresses are known.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// The pause between two tries to connect: doubled each time, up to the maximum. A leader that is started again listens
 /// within less.
@@ -77,6 +78,8 @@ pub struct LinkSettings {
     /// How often a peer is asked for a sign of life, and how long it has to give one: a connection to a machine that has
     /// gone is given up after both.
     pub keepalive: Duration,
+    /// One for all links of a process: who leads next has mostly been connected with before.
+    pub resolver: Resolver,
     /// Makes connections to `https://` URLs secure; without it there are none.
     pub secure: Option<Arc<dyn Secure>>,
 }
@@ -284,6 +287,10 @@ where
     /// Connects, and waits until the connection has ended, or for a pause. Returns whether there was a connection.
     async fn connect_and_wait(&mut self, peer: &Peer, pause: Duration) -> bool {
         let clock = self.settings.clock.clone();
+        // A leader that was replaced may not know that, and hold up what it is sent.
+        if self.state.borrow().connection.as_ref().is_some_and(|old| *old.peer != *peer) {
+            self.lost(&format!("{peer} is not connected with yet"));
+        }
         let Connected { origin, sender, mut end, met } = match self.find_and_connect(peer).await {
             Ok(connected) => connected,
             Err(reason) => {
@@ -315,10 +322,38 @@ where
 
     async fn find_and_connect(&self, peer: &Peer) -> Result<Connected<B>, String> {
         let origin: PeerUrl = peer.url.parse().map_err(|error: PeerUrlError| error.to_string())?;
+        let LinkSettings { clock, resolver, .. } = &self.settings;
+        let without_answer = async {
+            clock.sleep(LOOK_UP_PATIENCE).await;
+            self.connect_where_it_was(peer, &origin).await
+        };
+        let found = tokio::select! {
+            biased;
+            found = resolver.look_up(&origin, clock.as_ref()) => found,
+            Some(connected) = without_answer => return Ok(connected),
+        };
+        match found {
+            Ok(addresses) => self.connect_in_time(peer, &origin, &addresses).await,
+            Err(reason) => self.connect_where_it_was(peer, &origin).await.ok_or(reason),
+        }
+    }
+
+    async fn connect_where_it_was(&self, peer: &Peer, origin: &PeerUrl) -> Option<Connected<B>> {
+        let addresses = self.settings.resolver.last_known(origin)?;
+        let connected =
+            self.connect_in_time(peer, origin, &addresses).await.ok().filter(|with| with.met == Met::Peer)?;
+        warn!(%peer, "the name of another server is not resolved in time, but it is where it was: look at the name servers");
+        Some(connected)
+    }
+
+    async fn connect_in_time(
+        &self,
+        peer: &Peer,
+        origin: &PeerUrl,
+        addresses: &[SocketAddr],
+    ) -> Result<Connected<B>, String> {
         let clock = self.settings.clock.as_ref();
-        let looked_up = before(clock, clock.now() + LOOK_UP_TIME_MAX, dial::addresses_of(&origin)).await;
-        let addresses = looked_up.ok_or("no name server answers")??;
-        before(clock, clock.now() + CONNECT_TIME_MAX, self.connect(peer, origin, &addresses))
+        before(clock, clock.now() + CONNECT_TIME_MAX, self.connect(peer, origin.clone(), addresses))
             .await
             .ok_or("it does not answer")?
     }

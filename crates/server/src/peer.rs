@@ -154,6 +154,7 @@ impl Peers {
             clock: clock.clone(),
             supervisor: supervisor.clone(),
             keepalive,
+            resolver: fleet::Resolver::default(),
             secure,
         };
         let (link, driver) = fleet::link(settings.clone());

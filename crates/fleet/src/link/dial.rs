@@ -1,17 +1,13 @@
-//! From a URL to a connection of TCP.
+//! From addresses to a connection of TCP.
 
 use std::io;
 use std::net::SocketAddr;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use socket2::SockRef;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tracing::debug;
 
-use super::PeerUrl;
-
-/// So many addresses of a name are tried.
-const ADDRESSES_MAX: usize = 8;
 /// What the kernel takes of a connection between servers beyond what it has sent, about: a millisecond at 1 Gbit/s.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
@@ -21,11 +17,6 @@ pub fn bound_unsent(stream: &TcpStream) {
     if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
         debug!(%error, "TCP_NOTSENT_LOWAT could not be set");
     }
-}
-
-pub(super) async fn addresses_of(url: &PeerUrl) -> Result<Vec<SocketAddr>, String> {
-    let found = lookup_host((url.host(), url.port())).await.map_err(|error| error.to_string())?;
-    Ok(found.take(ADDRESSES_MAX).collect())
 }
 
 /// A connection to whichever address takes one first. All at once: a network that drops IPv6 says nothing of it.

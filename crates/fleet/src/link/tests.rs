@@ -1,3 +1,6 @@
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use base::SystemClock;
 use http_body_util::Full;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -13,6 +16,12 @@ const STREAM: u8 = 3;
 
 /// A link with a driver that runs, and who tells it whom to connect with.
 fn running() -> (Link<Full<Bytes>>, watch::Sender<Option<Peer>>, Shutdown, Supervisor) {
+    running_with(Resolver::default())
+}
+
+fn running_with(
+    resolver: Resolver,
+) -> (Link<Full<Bytes>>, watch::Sender<Option<Peer>>, Shutdown, Supervisor) {
     let shutdown = Shutdown::new();
     let supervisor = Supervisor::new(shutdown.clone());
     let clock = Arc::new(SystemClock);
@@ -21,6 +30,7 @@ fn running() -> (Link<Full<Bytes>>, watch::Sender<Option<Peer>>, Shutdown, Super
         clock,
         supervisor: supervisor.clone(),
         keepalive: KEEPALIVE,
+        resolver,
         secure: None,
     });
     let (peers, known) = watch::channel(None);
@@ -224,4 +234,47 @@ async fn a_connection_that_ends_is_made_again() {
     assert_eq!((second.id, &second.peer), (first.id + 1, &first.peer));
     let unsent = first.send(request(&first)).await.unwrap_err();
     assert!(matches!(unsent, Unsent::Certainly(_)), "{unsent}");
+}
+
+/// Answers once. Then it `is_silent`, or knows no name.
+fn failing_resolver(address: SocketAddr, is_silent: bool) -> Resolver {
+    let has_answered = AtomicBool::new(false);
+    Resolver::new(move |_| {
+        let fails = has_answered.swap(true, Ordering::Relaxed);
+        async move {
+            match (fails, is_silent) {
+                (false, _) => Ok(vec![address]),
+                (true, false) => Err(io::Error::other("no such name")),
+                (true, true) => std::future::pending().await,
+            }
+        }
+    })
+}
+
+#[tokio::test]
+async fn without_name_servers_a_new_leader_is_found_where_it_was_as_an_owner() {
+    for is_silent in [true, false] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let resolver = failing_resolver(listener.local_addr().unwrap(), is_silent);
+        for term in [0, 1] {
+            let (mut link, peers, _shutdown, _supervisor) = running_with(resolver.clone());
+            peers.send_replace(peer(&listener, term));
+            let _stream = tokio::time::timeout(KEEPALIVE, served(&listener)).await.unwrap();
+            assert_eq!(connected(&mut link).await.peer.term, term);
+        }
+    }
+}
+
+#[tokio::test]
+async fn while_a_new_leader_is_looked_up_nothing_goes_to_the_old_one() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (mut link, peers, _shutdown, _supervisor) =
+        running_with(failing_resolver(listener.local_addr().unwrap(), true));
+    peers.send_replace(peer(&listener, 1));
+    let _both_ends = tokio::join!(served(&listener), connected(&mut link));
+    peers.send_replace(Some(Peer { name: "next".to_owned(), term: 2, url: "http://next:1".to_owned() }));
+    while link.connection().is_some() {
+        link.changed().await;
+    }
+    assert!(link.trouble().ends_with("is not connected with yet"), "{}", link.trouble());
 }

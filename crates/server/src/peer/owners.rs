@@ -162,6 +162,7 @@ mod tests {
             clock: Arc::new(ManualClock::default()),
             supervisor: Supervisor::new(shutdown.clone()),
             keepalive: std::time::Duration::from_secs(60),
+            resolver: fleet::Resolver::default(),
             secure: None,
         };
         let [leader, other] = [0, 1].map(|own| Owners::new(own, settings.clone(), shutdown.clone()));

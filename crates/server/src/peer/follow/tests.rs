@@ -193,6 +193,7 @@ impl Follows {
             clock: shared_clock.clone(),
             supervisor: supervisor.clone(),
             keepalive: Duration::from_secs(60),
+            resolver: fleet::Resolver::default(),
             secure: None,
         };
         let drained = Shutdown::new();

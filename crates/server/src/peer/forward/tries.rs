@@ -73,6 +73,7 @@ mod tests {
                 clock: Arc::new(clock.clone()),
                 supervisor: Supervisor::new(stops.clone()),
                 keepalive: Duration::from_secs(60),
+                resolver: fleet::Resolver::default(),
                 secure: None,
             };
             let (leads, here) = watch::channel(false);

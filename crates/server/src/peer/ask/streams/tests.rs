@@ -82,6 +82,7 @@ impl Leader {
             clock: Arc::new(ManualClock::default()),
             supervisor: supervisor.clone(),
             keepalive: Duration::from_secs(3600),
+            resolver: fleet::Resolver::default(),
             secure: None,
         });
         let (_peer, known) = tokio::sync::watch::channel(Some(Peer { name: "a".to_owned(), term: 1, url }));
