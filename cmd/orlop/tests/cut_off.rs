@@ -81,6 +81,19 @@ async fn a_server_that_reaches_only_tikv_follows_all_logs_and_says_of_nothing_th
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_misses_the_leader_sends_renewals_elsewhere_before_they_time_out() {
+    let cluster = Cluster::start();
+    let (_leader, network) = start_behind_proxy_with(&cluster, "a", &[STEADY]).await;
+    let mut cut_off = Member::start_with(&cluster, "b", &[STEADY]);
+    cut_off.ready().await;
+    network.cut();
+    cut_off.program.log_line("the connection to another server has ended");
+    cut_off.program.log_line("no connection to another server");
+    let renewals = LeaseClient::new(cut_off.connect().await).lease_keep_alive(tokio_stream::pending()).await;
+    assert_eq!(renewals.unwrap_err().message(), "etcdserver: leader changed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_cannot_see_that_it_was_replaced_confirms_no_revision_to_others() {
     let cluster = Cluster::with_faults();
     let region = cluster.region_of_all();

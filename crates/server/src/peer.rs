@@ -183,7 +183,11 @@ impl Peers {
         };
         let (asks, asking) = fleet::asks(ask, drained.clone());
         supervisor.spawn("questions", TaskKind::Essential, asking);
-        store.ask_through(Arc::new(ask::Leader { asks }));
+        store.ask_through(Arc::new(ask::Leader {
+            asks,
+            clock: clock.clone(),
+            time_max: config.request_timeout,
+        }));
 
         let throttle = Arc::new(Throttle::new(clock.clone(), shutdown.clone()));
         let gate = LeadersGate {

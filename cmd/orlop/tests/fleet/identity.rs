@@ -108,6 +108,17 @@ async fn a_leader_whose_address_belongs_to_another_cluster_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_at_another_clusters_address_gives_way_before_the_majority_gives_up() {
+    let (cluster, other) = (Cluster::start(), Cluster::start());
+    let [stranger] = members(&other, ["stranger"]).await;
+    let wrong = format!("--advertise-peer-urls=http://{}", stranger.peer);
+    let _leader = members_with(&cluster, ["a"], &[&wrong, "--leader-lease=4s"]).await;
+    for member in &["b", "c"].map(|name| Member::start(&cluster, name)) {
+        member.ready().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn who_has_met_another_server_at_the_leaders_address_connects_again() {
     let cluster = Cluster::start();
     let (leader, name) = start_behind_proxy_with(&cluster, "a", &[PATIENT]).await;

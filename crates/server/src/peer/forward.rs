@@ -46,6 +46,9 @@ pub(super) use room::{FORWARDED_MAX, Taken};
 use tries::Tries;
 use turns::in_turn;
 
+/// How long a new stream of keep-alives waits for a way to the leader: as long as etcd's client does before it begins the next one.
+const RENEWAL_WAIT_MAX: Duration = Duration::from_millis(500);
+
 /// So many snapshots are passed on at a time. What a client has not taken of one fills its stream's window, a quarter of that of
 /// the connection to the leader, which all clients and the heartbeats share.
 pub(super) const SNAPSHOTS_PASSED_MAX: usize = 1;
@@ -281,8 +284,14 @@ impl Forwarding<'_> {
     /// Connects the client's stream with the leader's. What was read of the stream cannot be sent again, so it ends with
     /// the connection, and one of keep-alives with the leader's term; clients make it anew.
     async fn pass_through(&self, request: Request<Body>) -> Result<Forwarded, Status> {
-        let late = self.deadline(request.headers());
-        let connection = match self.in_time(late, self.peers.standing.route(None)).await? {
+        let (late, renews) = (self.deadline(request.headers()), request.uri().path() == KEEP_ALIVE);
+        let route = tokio::select! {
+            biased;
+            route = self.in_time(late, self.peers.standing.route(None)) => route?,
+            // It may be this server alone that misses the leader: then leases run out while their client waits here.
+            () = self.clock.sleep(RENEWAL_WAIT_MAX), if renews => return Err(EtcdError::LeaderChanged.into()),
+        };
+        let connection = match route {
             Route::Here => return Ok(Forwarded::Here(request)),
             Route::There(connection) => connection,
             Route::Nowhere => return Err(EtcdError::Stopped.into()),
@@ -300,7 +309,7 @@ impl Forwarding<'_> {
             Ok(response) => {
                 // A leader that is cut off from the engine would hold renewals up, while the next one lets their leases run out.
                 // A snapshot is good whoever leads.
-                let renews_at = (head.uri.path() == KEEP_ALIVE).then_some(connection.id);
+                let renews_at = renews.then_some(connection.id);
                 let standing = self.peers.standing.clone();
                 let replaced = Box::pin(async move {
                     let _as_long_as_the_answer = place;

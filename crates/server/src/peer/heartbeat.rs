@@ -28,8 +28,9 @@ use timing::{delay_to_report, measure_delay};
 /// How often a member speaks in a lease: one message may be late or lost.
 const BEATS_PER_LEASE: u32 = 4;
 /// For so many leases a member hears that it belongs elsewhere before it believes so: the address of a leader that died
-/// may have been given to another cluster's server, and then somebody else leads within one.
-const WRONG_CLUSTER_LEASES: u32 = 3;
+/// may have been given to another cluster's server, and then somebody else leads within one; or its name still leads there though it
+/// lives, and then it needs five to give way.
+const WRONG_CLUSTER_LEASES: u32 = 8;
 /// And so often in a row, though it may have slept in between.
 const WRONG_CLUSTER_MAX: u32 = WRONG_CLUSTER_LEASES * BEATS_PER_LEASE;
 /// How long a goodbye may take: nobody depends on it.

@@ -299,6 +299,16 @@ async fn what_was_loaded_is_not_passed_on_before_it_is_published() {
     }
 }
 
+/// A leader that has published more than has come.
+struct Ahead;
+
+#[tonic::async_trait]
+impl Authority for Ahead {
+    async fn confirm(&self) -> Result<Confirmed, NotConfirmed> {
+        Ok(Confirmed { revision: Revision::new(7), compacted: None })
+    }
+}
+
 #[tokio::test]
 async fn a_member_that_passes_on_too_late_is_left_for_another_one() {
     let Follows { following, clock, mut asked, breaks, _leader, _candidate, .. } =
@@ -321,8 +331,9 @@ async fn a_member_that_passes_on_too_late_is_left_for_another_one() {
                     "nothing is known to be missing"
                 );
             }
-            // As in an answer to a question.
-            following.heard.of(Revision::new(7));
+            // The store alone knows, as from a heartbeat in the log.
+            following.store.ask_through(Arc::new(Ahead));
+            assert!(following.store.keys.confirm().now_or_never().is_none());
             let patience = patience(&following, &clock).await;
             // The second one for longer: it may be the leader that is late.
             let expected = if place == 0 { 2..4 } else { 4..6 };

@@ -53,6 +53,8 @@ impl Upstream {
         }
         let Following { clock, heard, store, .. } = following;
         loop {
+            // Where nobody asks the leader, only its heartbeats tell.
+            heard.of(store.published_by_leader());
             lag.look(store.keys.published(), heard);
             if lag.is_late() {
                 return Err(Status::deadline_exceeded("what the leader has named comes too late"));
