@@ -80,8 +80,10 @@ impl Stragglers {
     /// The [names](Stragglers::names) that `leader` has said. This process begins with them if it leads next.
     pub fn told(&mut self, leader: &str, names: Vec<String>, now: Duration) {
         self.known = names.into_iter().map(|name| (name, Straggler::on_trial(None, now))).collect();
-        if self.contains(leader) {
-            self.leader_has_straggled(now);
+        match self.contains(leader) {
+            true => self.leader_has_straggled(now),
+            // So it is not the lead that is too much.
+            false => self.stays_until = Duration::ZERO,
         }
     }
 

@@ -6,7 +6,7 @@ use engine::{Engine, Limits};
 use partition::{BatchLimits, Candidate, LeaderLease, OpenFailure, Presence, Settings, Store};
 use prometheus_client::registry::Registry;
 use server::tls::{TlsConnector, TlsError};
-use server::{Fleet, Metrics, PermissionsError, Server, Serves, Tracing, while_waiting};
+use server::{Departure, Fleet, Metrics, PermissionsError, Server, Serves, Tracing, while_waiting};
 use thiserror::Error;
 use tracing::{debug, warn};
 
@@ -38,8 +38,8 @@ const TIKV_KEPT_BYTES_MAX: usize = 8 << 20;
 pub(crate) struct Past {
     /// For so long it lets others lead, even if nobody does.
     pub(crate) stand_after: Duration,
-    /// Whether the last one gave the lead up because it was slow.
-    pub(crate) has_straggled: bool,
+    /// Why the last one has left the fleet, if it has by itself.
+    pub(crate) departure: Option<Departure>,
     /// About when the first one started, by the engine's clock: of two processes with one name the later one stays.
     pub(crate) started_at: Duration,
     /// As they could be used last: a server that runs goes on over a mistake in their files too.
@@ -160,6 +160,9 @@ impl App {
                 return Err(StartError::Store { place: place(config), source });
             }
         };
+        if matches!(past.departure, Some(Departure::CutOff { .. })) {
+            store.stand_last();
+        }
         if let Some(candidate) = candidate {
             let stands = candidate.stand_after(past.stand_after).lead_unless(supervisor.shutdown().clone());
             supervisor.spawn("candidate", TaskKind::Essential, stands);
@@ -390,7 +393,7 @@ fn fleet(config: &Config, past: &Past, peer_urls: Vec<String>, tls: Option<TlsCo
         spreads: config.spreads_partitions,
         split_above: config.split_above,
         set_aside: config.set_aside,
-        has_straggled: past.has_straggled,
+        has_straggled: past.departure == Some(Departure::Straggled),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         tls,
     })

@@ -357,6 +357,11 @@ impl Store {
         self.role.turn()
     }
 
+    /// This process would most likely lead in vain: for ten minutes from now it waits half a lease longer than its turn.
+    pub fn stand_last(&self) {
+        self.role.stand_last(self.ownership.opening.world.clock.now());
+    }
+
     /// Has the candidate look at the log at once: there is reason to believe that the leader has gone.
     pub fn look_now(&self) {
         self.role.look_now();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use layout::meta::Leader;
@@ -10,6 +11,9 @@ use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
 use crate::leadership::NotConfirmed;
+
+/// For so long a process stands last: a dozen others can lead in vain meanwhile, 40 s each.
+pub(crate) const LAST_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// What a leader answers to one who does not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +45,8 @@ pub(crate) struct Role {
     /// Somebody has reason to believe that the leader has gone.
     look: Notify,
     turn: AtomicU32,
+    /// By the machine's clock.
+    last_until: RwLock<Duration>,
 }
 
 impl Default for Role {
@@ -54,6 +60,7 @@ impl Default for Role {
             published: AtomicI64::new(0),
             look: Notify::new(),
             turn: AtomicU32::new(0),
+            last_until: RwLock::default(),
         }
     }
 }
@@ -128,6 +135,14 @@ impl Role {
 
     pub(crate) fn turn(&self) -> u32 {
         self.turn.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn stand_last(&self, now: Duration) {
+        *self.last_until.write() = now + LAST_TIME_MAX;
+    }
+
+    pub(crate) fn stands_last(&self, now: Duration) -> bool {
+        now < *self.last_until.read()
     }
 
     pub(crate) fn look_now(&self) {

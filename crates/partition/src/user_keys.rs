@@ -245,15 +245,13 @@ impl UserKeys {
     }
 
     /// A view of the state that this process knows: exact, but another process may have gone on. Only what is not known
-    /// here yet is asked of the leader.
+    /// here yet is asked of the leader, who has to be sure that it still is.
     pub async fn serializable_view(&self, at: ReadRevision) -> Result<View, ReadFailure> {
         if at == ReadRevision::Latest {
             self.reached(Revision::MAX).await?;
         }
         match self.open(at).await {
-            Err(ReadFailure::FutureRevision)
-                if !self.role.leads() && !is_planted(PlantedBug::FutureUnasked) =>
-            {
+            Err(ReadFailure::FutureRevision) if !is_planted(PlantedBug::FutureUnasked) => {
                 Box::pin(self.view(at)).await
             }
             known => known,

@@ -165,7 +165,7 @@ impl Backend {
 
     /// Whether this process reaches all of the engine that the leader does, as far as it has tried.
     pub(crate) fn check_reach(&self) -> Result<(), String> {
-        let unreached = self.peers.as_ref().and_then(|peers| peers.engine_unreached.lock().clone());
+        let unreached = self.peers.as_ref().and_then(|peers| peers.engine_unreached.borrow().clone());
         unreached.map_or(Ok(()), |unreached| Err(unreached.to_string()))
     }
 

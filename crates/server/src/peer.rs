@@ -130,7 +130,7 @@ pub(crate) struct Peers {
     tasks: (Supervisor, Shutdown),
     pub(crate) departure: Arc<OnceLock<Departure>>,
     /// While this process does not reach a part of the engine that the leader does.
-    pub(crate) engine_unreached: Mutex<Option<heartbeat::EngineUnreached>>,
+    pub(crate) engine_unreached: watch::Sender<Option<heartbeat::EngineUnreached>>,
 }
 
 impl Peers {
@@ -220,10 +220,12 @@ impl Peers {
         };
         let held_up = following.held_up.subscribe();
         supervisor.spawn("follow", TaskKind::Essential, following.run(drained.clone()));
+        let (engine_unreached, unreached) = watch::channel(None);
         if spreads {
             let (store, clock, own) = (store.clone(), clock.clone(), own.clone());
             let (asks, drained) = (metrics.revision_asks.clone(), drained.clone());
-            let owning = own::Owning { store, link, clock, cluster_id, own, asks, is_throttled, drained };
+            let owning =
+                own::Owning { store, link, clock, cluster_id, own, asks, is_throttled, unreached, drained };
             supervisor.spawn("owning", TaskKind::Essential, owning.run(shutdown.clone()));
         }
 
@@ -253,7 +255,7 @@ impl Peers {
             backlog: forward::Backlog::default(),
             tasks: (supervisor.clone(), drained),
             departure: Arc::default(),
-            engine_unreached: Mutex::default(),
+            engine_unreached,
             fleet,
         });
         let balance = balance::Balance {

@@ -126,6 +126,13 @@ impl Cluster {
         self.split_at(&[5])
     }
 
+    /// Has a region of its own for the values, without which a store can be loaded and taken over. Returns its number.
+    pub fn region_of_values(&self) -> String {
+        let region = self.split_at(&[4]);
+        self.region_of_leases();
+        region
+    }
+
     /// Has a region of its own for the store, before any of the above. Returns its number.
     pub fn region_of_all(&self) -> String {
         self.split_at(&[])

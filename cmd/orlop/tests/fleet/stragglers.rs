@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::task::JoinSet;
 
 use crate::clients::{get, put};
 use crate::cluster::Cluster;
@@ -15,18 +16,19 @@ const OWNED: &str = "orlop_partitions_owned";
 
 /// The server stands still most of the time, and never for long enough to be taken for dead.
 async fn while_it_straggles(member: &Member, work: impl Future<Output = ()>) {
-    let throttle = async {
+    let (pid, mut throttle) =
+        (Pid::from_raw(member.program.pid().cast_signed()).unwrap(), JoinSet::<()>::new());
+    // In a task of its own: `work` blocks while it asks for metrics.
+    throttle.spawn(async move {
         loop {
             for (signal, millis) in [(Signal::STOP, 600), (Signal::CONT, 100)] {
-                member.program.signal(signal);
+                kill_process(pid, signal).unwrap();
                 SystemClock.sleep(Duration::from_millis(millis)).await;
             }
         }
-    };
-    tokio::select! {
-        () = throttle => {}
-        () = work => {}
-    }
+    });
+    work.await;
+    throttle.shutdown().await;
     member.program.signal(Signal::CONT);
 }
 
@@ -56,4 +58,21 @@ async fn a_leader_that_straggles_gives_way_and_comes_back_as_a_straggler() {
     slow.ready().await;
     slow.until("orlop_straggler", |is| is == 1).await;
     assert_eq!(get(&slow.connect().await, "key").await.unwrap(), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_straggles_and_has_to_stay_gives_its_partitions_away_unless_it_is_only_named() {
+    let keeps = async |who, partitions| {
+        let (cluster, flag) = (Cluster::start(), format!("--set-aside-stragglers={who}"));
+        let [slow, other] = members_with(&cluster, ["a", "b"], &[FLAGS[0], FLAGS[1], &flag]).await;
+        let beyond_giving_way = async {
+            slow.until("orlop_straggler", |is| is == 1).await;
+            // With `all` it would give way 20 s from here.
+            SystemClock.sleep(Duration::from_secs(25)).await;
+            other.until(OWNED, |owned| owned >= 3 - partitions).await;
+        };
+        while_it_straggles(&slow, beyond_giving_way).await;
+        assert_eq!((slow.leads().await, slow.metric(OWNED)), (true, Some(partitions)), "{who}");
+    };
+    tokio::join!(keeps("followers", 0), keeps("none", 1));
 }

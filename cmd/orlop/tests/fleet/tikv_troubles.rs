@@ -52,6 +52,31 @@ async fn a_server_that_does_not_reach_a_store_which_the_leader_does_is_not_ready
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_misses_a_store_owns_nothing_and_lets_another_lead_first() {
+    const FLAGS: [&str; 2] = ["--initial-partition-splits=b,c", PATIENT];
+    const OWNED: &str = "orlop_partitions_owned";
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_values();
+    let [leader, healthy] = members_with(&cluster, ["a", "c"], &FLAGS).await;
+    put(&leader.connect().await, "key", "1").await.unwrap();
+    let cut_off = Member::start_with(&cluster.second_entrance(), "b", &FLAGS);
+    cut_off.ready().await;
+    cut_off.until(OWNED, |owned| owned == 1).await;
+    cluster.admin(&format!("/cut?region={region}"));
+    try_get(&cut_off.connect().await, "key").await.unwrap_err();
+    cut_off.until(OWNED, |owned| owned == 0).await;
+    healthy.until(OWNED, |owned| owned == 2).await;
+    let term = leader.status().await.raft_term;
+    leader.program.signal(Signal::TERM);
+    while healthy.status().await.raft_term == term {
+        pause().await;
+    }
+    assert!(healthy.leads().await, "though the other comes first by its name");
+    cluster.admin(&format!("/transfer?region={region}"));
+    cut_off.until(OWNED, |owned| owned > 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
     let cluster = Cluster::with_faults();
     let region = cluster.region_of_keys();

@@ -144,3 +144,11 @@ fn it_does_not_give_way_to_one_that_has_withdrawn_its_report() {
     fleet.after(1000, &[40, SILENT]);
     assert!(!fleet.gives_way);
 }
+
+#[test]
+fn a_straggler_that_has_the_lead_back_from_a_quick_server_gives_way_again() {
+    let mut fleet = Fleet::default();
+    fleet.stragglers.leader_has_straggled(fleet.now);
+    fleet.stragglers.told("b", vec!["a".to_owned()], fleet.now);
+    assert!(fleet.gives_way_within(21, 40));
+}

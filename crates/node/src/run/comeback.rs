@@ -71,7 +71,7 @@ impl Comeback {
     ) -> Option<Duration> {
         self.is_first = false;
         self.past.stand_after = Duration::ZERO;
-        self.past.has_straggled = departure == Some(Departure::Straggled);
+        self.past.departure.clone_from(&departure);
         if !self.can_follow(failure) {
             return None;
         }
@@ -140,7 +140,10 @@ mod tests {
     fn one_that_straggled_lets_others_lead_and_knows_why() {
         let mut comeback = one_of_several();
         comeback.decide(&failure("straggles"), Some(Departure::Straggled), Duration::ZERO).unwrap();
-        assert_eq!((comeback.past().stand_after, comeback.past().has_straggled), (LEASE * 2, true));
+        assert_eq!(
+            (comeback.past().stand_after, comeback.past().departure),
+            (LEASE * 2, Some(Departure::Straggled))
+        );
     }
 
     #[test]

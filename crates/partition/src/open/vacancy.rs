@@ -82,7 +82,7 @@ impl Opening {
             let longer = LeaderLease { length: lease.length.max(of_leader) };
             match self.look((longer, not_before), &mut seen).await {
                 Ok(Some(newest)) => {
-                    let turn_at = *turn_at.get_or_insert_with(|| clock.now() + TURN * self.role.turn());
+                    let turn_at = *turn_at.get_or_insert_with(|| self.turn_at(lease));
                     if clock.now() >= turn_at {
                         return Ok(newest);
                     }
@@ -95,6 +95,14 @@ impl Opening {
             }
             self.next_look(lease).await;
         }
+    }
+
+    /// When this process may try for a lead that is vacant now.
+    fn turn_at(&self, lease: LeaderLease) -> Duration {
+        let now = self.world.clock.now();
+        // More than turns: others may find the vacancy two looks later.
+        let last = if self.role.stands_last(now) { lease.length / 2 } else { Duration::ZERO };
+        now + TURN * self.role.turn() + last
     }
 
     /// Completes when it is time to look at the log again.

@@ -305,7 +305,9 @@ impl Balance {
             is_kept: assignments.is_kept(place),
             ..partition
         });
-        for (place, owner) in next_moves(partitions.collect(), &members) {
+        let lead =
+            rests.straggling.contains(&self.peers.own.incarnation).then_some(Partition::STRAGGLING_LEAD);
+        for (place, owner) in next_moves(partitions.chain(lead).collect(), &members) {
             info!(place, "a partition is moved, to spread the load");
             assignments.assign(place, owner);
         }

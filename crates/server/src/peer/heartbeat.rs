@@ -140,7 +140,12 @@ impl Heartbeat {
             // If it leads again, nobody else could.
             peers.stragglers.lock().leader_has_straggled(clock.now());
         }
-        let probing = Probing { peers: peers.clone(), engine: engine.clone(), clock: clock.clone() };
+        let probing = Probing {
+            peers: peers.clone(),
+            store: self.store.clone(),
+            engine: engine.clone(),
+            clock: clock.clone(),
+        };
         let complaining = Complaining {
             peers: self.peers.clone(),
             system: self.store.system.clone(),

@@ -14,11 +14,12 @@ use futures_util::stream::{self, Stream, StreamExt};
 use partition::{FromOwner, Store};
 use prometheus_client::metrics::counter::Counter;
 use proto::peer::{Hello, OwnRequest, OwnResponse};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tonic::Streaming;
 use tracing::{debug, info, warn};
 
 use super::convert::member_to_wire;
+use super::heartbeat::EngineUnreached;
 use super::{Connection, Link, remote};
 pub(super) use messages::{from_owner, from_owner_to_wire, to_owner, to_owner_to_wire};
 
@@ -40,6 +41,8 @@ pub(crate) struct Owning {
     pub(crate) asks: Counter,
     /// Whether the leader has said last that batches have to be admitted.
     pub(crate) is_throttled: Arc<AtomicBool>,
+    /// While there is any, it owns nothing: all would wait for a batch that hangs.
+    pub(crate) unreached: watch::Receiver<Option<EngineUnreached>>,
     /// Until then there is a link, also while this process stops.
     pub(crate) drained: Shutdown,
 }
@@ -52,6 +55,7 @@ impl Owning {
         while !shutdown.has_begun() && !*leading.borrow_and_update() {
             // Nobody writes a partition while its new owner reads what it has missed: after a start, seconds of it.
             if let Some(connection) = link.connection()
+                && self.unreached.borrow().is_none()
                 && shutdown.or(self.store.keeps_up(BEHIND_TIME_MAX)).await.unwrap_or(false)
             {
                 self.own_over(connection).await;
@@ -68,7 +72,7 @@ impl Owning {
         }
     }
 
-    /// Owns what the leader at the other end assigns, until the stream ends, or there is another leader.
+    /// Owns what the leader at the other end assigns, until the stream ends, there is another leader, or a part of the engine is not reached.
     async fn own_over(&self, connection: Connection) {
         let leader = connection.peer.name.clone();
         let (to_leader, from_here) = mpsc::unbounded_channel();
@@ -79,12 +83,14 @@ impl Owning {
         let (to_here, from_leader) = mpsc::unbounded_channel();
         let mut to_here = Some(to_here);
         let mut owning = pin!(self.store.own(from_leader, to_leader));
-        let mut link = self.link.clone();
+        let (mut link, mut unreached) = (self.link.clone(), self.unreached.clone());
+        let mut is_unreached = pin!(async { drop(unreached.wait_for(Option::is_some).await) });
         loop {
             let message = tokio::select! {
                 biased;
                 // Not before everything is given back, whatever else ends.
                 () = &mut owning => return,
+                () = &mut is_unreached => break,
                 () = link.changed(), if to_here.is_some() => match link.connection() {
                     Some(now) if now.id != connection.id => break,
                     // A leader that stops takes nothing new, but still hears what became of the last batches, and says so.

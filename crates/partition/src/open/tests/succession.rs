@@ -7,6 +7,7 @@ use tokio::task::coop::unconstrained;
 use super::*;
 use crate::ToOwner;
 use crate::open::vacancy::TURN;
+use crate::role::LAST_TIME_MAX;
 
 /// A server that does not lead, and its own way to the engine.
 async fn follower(engine: &Arc<Troubled>, seed: u64) -> (Store, Candidate, Arc<FaultEngine>) {
@@ -46,6 +47,33 @@ async fn of_many_candidates_only_those_of_the_first_turn_that_has_any_try() {
         assert_eq!(led.map(|(led, ..)| led), Some(Ok(())), "{dead} are dead");
         assert_eq!(others.iter().map(|(_, way)| way.counts().delayed).sum::<u64>(), trying);
     }
+}
+
+#[tokio::test]
+async fn who_stands_last_leads_if_no_other_does_and_has_its_turn_again_after_a_while() {
+    for (living, since, winner) in [(2, Duration::ZERO, 1), (1, Duration::ZERO, 0), (2, LAST_TIME_MAX, 0)] {
+        let engine = Arc::<Troubled>::default();
+        let leader = leader_of(1, &engine).await;
+        let ((unfit, first, _), (fit, second, _)) = (follower(&engine, 1).await, follower(&engine, 2).await);
+        unfit.stand_last();
+        fit.stand_behind(63);
+        engine.clock.advance(since);
+        leader.system.give_up();
+        let standing = [first, second].into_iter().take(living).map(|candidate| Box::pin(candidate.lead()));
+        let (led, who, _) = engine.within(LEASE.length, select_all(standing)).await.unwrap();
+        assert_eq!((led, who), (Ok(()), winner), "{living} live, after {since:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_was_replaced_unawares_does_not_call_a_revision_of_the_next_one_future() {
+    let engine = Arc::<Troubled>::default();
+    let replaced = leader_of(1, &engine).await;
+    let (next, candidate, _) = follower(&engine, 1).await;
+    engine.within(2 * LEASE.length, candidate.lead()).await.unwrap().unwrap();
+    let written = ReadRevision::At(put(&next.keys, "k").await);
+    let answered = engine.within(LEASE.look(), replaced.keys.serializable_view(written)).await;
+    assert!(matches!(answered, None | Some(Err(ReadFailure::Unavailable(_)))));
 }
 
 /// The calls that `delay` holds up, of who takes over from a dead leader and has missed its last write.

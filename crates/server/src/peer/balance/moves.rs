@@ -31,6 +31,10 @@ pub(super) struct Partition {
 }
 
 impl Partition {
+    /// As if the leader had this one too: more than all others together, so that it gives these away and gets none.
+    pub(super) const STRAGGLING_LEAD: Partition =
+        Partition { owner: None, weight: u32::MAX as u64, may_go: false, is_kept: true };
+
     /// What is written to it in a second.
     fn rate(&self) -> u64 {
         self.weight - PARTITION_WEIGHT
@@ -236,5 +240,14 @@ mod tests {
         assert_eq!(next_move(&partitions, &members(2)), Some((0, second)));
         partitions[0].is_kept = true;
         assert_eq!(next_move(&partitions, &members(2)), Some((1, second)));
+    }
+
+    #[test]
+    fn a_leader_that_straggles_keeps_nothing_that_another_can_have() {
+        let lead = Partition::STRAGGLING_LEAD;
+        let mut partitions = [weighing([1000, 1000, 1000, 3000]), vec![lead]].concat();
+        assert_eq!(settle(&mut partitions, &[]).1, 0);
+        assert_eq!(settle(&mut partitions, &members(1)).0, [6000, lead.weight]);
+        assert_eq!(settle(&mut partitions, &members(2)).0, [3000, 3000, lead.weight]);
     }
 }

@@ -554,6 +554,7 @@ async fn an_owner_whose_stream_broke_tells_the_leader_though_it_is_behind_and_st
     let Following { store, mut link, clock, cluster_id, own, drained, .. } = following;
     link.changed().await;
     store.ask_through(Arc::new(HeldUp::default()));
+    let (_all_is_reached, unreached) = watch::channel(None);
     let owning = Owning {
         store,
         link,
@@ -562,6 +563,7 @@ async fn an_owner_whose_stream_broke_tells_the_leader_though_it_is_behind_and_st
         own,
         asks: Default::default(),
         is_throttled: Arc::default(),
+        unreached,
         drained,
     };
     let stop = Shutdown::new();

@@ -1,8 +1,8 @@
 //! What becomes of a server that does not reach a part of the engine which another one does.
 //!
 //! A leader gives the lead up: while its own log is elsewhere it would keep its lease, and what it cannot commit holds up every read
-//! and watch. Any other server is not ready, so that clients go where all can be read. Where nobody gets there nothing changes:
-//! another leader would be no better, and might not even come to load the store.
+//! and watch. Any other server is not ready, so that clients go where all can be read; it owns nothing, and lets others lead first.
+//! Where nobody gets there nothing changes: another leader would be no better, and might not even come to load the store.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use engine::{Engine, ReadError};
 use fleet::Member;
 use futures_util::stream::{self, StreamExt};
+use partition::Store;
 use proto::peer::ProbeRequest;
 use thiserror::Error;
 use tracing::{info, warn};
@@ -39,6 +40,7 @@ pub(crate) struct EngineUnreached {
 
 pub(super) struct Probing {
     pub(super) peers: Arc<Peers>,
+    pub(super) store: Store,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -59,10 +61,10 @@ impl Probing {
                 };
                 return left;
             }
-            *self.peers.engine_unreached.lock() = Some(unreached.clone());
+            self.peers.engine_unreached.send_replace(Some(unreached.clone()));
             warn!("{unreached}. Until then it is not ready");
             self.until_reached(&keys).await;
-            *self.peers.engine_unreached.lock() = None;
+            self.peers.engine_unreached.send_replace(None);
         }
     }
 
@@ -70,6 +72,7 @@ impl Probing {
     /// to answer says nothing of this process. Or until it leads itself, and is compared with the others anew.
     async fn until_reached(&self, keys: &[Bytes]) {
         while !self.peers.standing.leads_here() {
+            self.store.stand_last();
             if self.why_unreached(keys).await.is_none() {
                 return info!("this server reaches that part of TiKV again");
             }

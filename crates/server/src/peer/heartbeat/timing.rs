@@ -40,6 +40,6 @@ pub(super) async fn measure_delay(peers: &Peers, engine: &dyn Engine, clock: &dy
 /// None where the leader must not give way for it: this server could not lead, or has measured over other periods.
 pub(super) fn delay_to_report(peers: &Peers) -> Option<Delay> {
     let Leases { shorter, longer } = Leases::of(peers);
-    let counts = shorter == longer && peers.engine_unreached.lock().is_none();
+    let counts = shorter == longer && peers.engine_unreached.borrow().is_none();
     peers.delay.lock().filter(|_| counts)
 }
