@@ -90,7 +90,11 @@ async fn a_server_that_misses_the_leader_sends_renewals_elsewhere_before_they_ti
     cut_off.program.log_line("the connection to another server has ended");
     cut_off.program.log_line("no connection to another server");
     let renewals = LeaseClient::new(cut_off.connect().await).lease_keep_alive(tokio_stream::pending()).await;
-    assert_eq!(renewals.unwrap_err().message(), "etcdserver: leader changed");
+    let refused = renewals.unwrap_err();
+    assert_eq!(
+        (refused.code(), refused.message()),
+        (tonic::Code::Unavailable, "this server reaches no leader: ask another one")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

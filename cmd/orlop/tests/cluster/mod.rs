@@ -128,9 +128,10 @@ impl Cluster {
 
     /// Has a region of its own for the values, without which a store can be loaded and taken over. Returns its number.
     pub fn region_of_values(&self) -> String {
-        let region = self.split_at(&[4]);
+        self.split_at(&[4]);
         self.region_of_leases();
-        region
+        // A real TiKV leaves the number with the right half.
+        self.split_at(&[4])
     }
 
     /// Has a region of its own for the store, before any of the above. Returns its number.

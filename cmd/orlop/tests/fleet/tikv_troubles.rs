@@ -66,12 +66,11 @@ async fn a_server_that_misses_a_store_owns_nothing_and_lets_another_lead_first()
     try_get(&cut_off.connect().await, "key").await.unwrap_err();
     cut_off.until(OWNED, |owned| owned == 0).await;
     healthy.until(OWNED, |owned| owned == 2).await;
-    let term = leader.status().await.raft_term;
     leader.program.signal(Signal::TERM);
-    while healthy.status().await.raft_term == term {
+    while !healthy.leads().await {
+        assert!(!cut_off.leads().await, "it comes first by its name alone");
         pause().await;
     }
-    assert!(healthy.leads().await, "though the other comes first by its name");
     cluster.admin(&format!("/transfer?region={region}"));
     cut_off.until(OWNED, |owned| owned > 0).await;
 }

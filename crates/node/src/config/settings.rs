@@ -544,7 +544,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         family: Family::Own,
         summary: "Which very slow servers lose their part: `all`, `followers`, `none`",
         detail: "Only used with `--engine tikv`, where every read and watch waits for the leader and for the slowest owner of a \
-                 partition. A follower that straggles goes on serving its clients, but owns no partitions, and lets others lead \
+                 partition. A server that straggles goes on serving its clients, but owns no partitions, and lets others lead \
                  first. With `all` a leader that straggles badly gives way, and loads the store anew. With `none` they are only \
                  named, in the leader's log and by `orlop_straggler`. Give all servers the same.",
         set: |config, value| values::choice(value, &SET_ASIDE).map(|who| config.set_aside = who),

@@ -73,7 +73,7 @@ impl Turns {
         bytes >= LARGE_ANSWER_BYTES_MIN
     }
 
-    /// Waits for the turn of a read of several keys.
+    /// Waits for the turn of a read of several keys, or of an older state.
     pub(crate) async fn list(&self, is_page: bool) -> SemaphorePermit<'_> {
         let turns = if is_page { &self.page_reads } else { &self.unlimited_reads };
         turns.acquire().await.expect("nobody closes it")

@@ -178,7 +178,7 @@ impl Following {
         let (mut late, mut lag) = (None, Lag::default());
         let mut was_passed_on = false;
         loop {
-            // That with the leader before is there until the next one is made.
+            // That with the leader before is there until the link has heard of the next one.
             let Some(connection) = link.connection().filter(|with| with.peer.term >= self.store.term())
             else {
                 link.changed().await;

@@ -289,7 +289,10 @@ impl Forwarding<'_> {
             biased;
             route = self.in_time(late, self.peers.standing.route(None)) => route?,
             // It may be this server alone that misses the leader: then leases run out while their client waits here.
-            () = self.clock.sleep(RENEWAL_WAIT_MAX), if renews => return Err(EtcdError::LeaderChanged.into()),
+            () = self.clock.sleep(RENEWAL_WAIT_MAX), if renews => {
+                // None of etcd's own errors: at those its client's `KeepAliveOnce` gives up.
+                return Err(Status::unavailable("this server reaches no leader: ask another one"));
+            }
         };
         let connection = match route {
             Route::Here => return Ok(Forwarded::Here(request)),
