@@ -112,8 +112,9 @@ async fn a_leader_at_another_clusters_address_gives_way_before_the_majority_give
     let (cluster, other) = (Cluster::start(), Cluster::start());
     let [stranger] = members(&other, ["stranger"]).await;
     let wrong = format!("--advertise-peer-urls=http://{}", stranger.peer);
-    let _leader = members_with(&cluster, ["a"], &[&wrong, "--leader-lease=4s"]).await;
-    for member in &["b", "c"].map(|name| Member::start(&cluster, name)) {
+    let lease = "--leader-lease=4s";
+    let _leader = members_with(&cluster, ["a"], &[&wrong, lease]).await;
+    for member in &["b", "c"].map(|name| Member::start_with(&cluster, name, &[lease])) {
         member.ready().await;
     }
 }
