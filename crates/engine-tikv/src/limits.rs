@@ -121,6 +121,8 @@ pub(crate) const SINGLE_ASKS_MAX: usize = 3;
 pub(crate) const BORDERS_MAX: usize = 1 << 16;
 /// Regions whose borders are remembered. They are forgotten all together when there are more.
 pub(crate) const REGIONS_KEPT_MAX: usize = 1 << 14;
+/// How long an old connection has to answer, where no new one comes about. Each try at a machine that is gone takes so much longer.
+pub(crate) const SIGN_OF_LIFE_TIME_MAX: Duration = Duration::from_millis(250);
 /// Stores that commits keep two connections with, and reads two others. All are closed when there are more: those of removed stores would add up.
 pub(crate) const STORES_KEPT_MAX: usize = 1 << 10;
 /// How long a border is believed. An old one costs time, never a record.

@@ -3,6 +3,7 @@
 
 mod api;
 mod codec;
+mod dialer;
 mod members;
 mod messages;
 mod signpost;
@@ -26,6 +27,7 @@ use tonic::transport::Channel;
 use tracing::warn;
 
 use self::codec::{decode_key, encode_before, encode_key};
+use self::dialer::{Dialer, LastConnections};
 use self::members::Members;
 pub use self::members::PdMembers;
 use self::messages::{
@@ -53,6 +55,7 @@ pub(crate) struct Pd {
     members: PdMembers,
     tls: Option<Tls>,
     leader: Mutex<Option<Leader>>,
+    last_connections: LastConnections,
     /// That of the first answer. Another cluster may come to be where this one was.
     cluster_id: OnceLock<u64>,
 }
@@ -139,14 +142,15 @@ impl Pd {
             members: config.pd_members.clone(),
             tls: config.tls.clone(),
             leader: Mutex::new(None),
+            last_connections: LastConnections::default(),
             cluster_id: OnceLock::new(),
         })
     }
 
     /// Refuses endpoints of several clusters, as far as they answer now: each server would take the one that answers it first.
     pub(crate) async fn check_endpoints(&self) -> Result<(), ConfigError> {
-        let security = security(&self.tls).map_err(ConfigError::Tls)?;
-        let answers = join_all(self.endpoints.iter().map(|endpoint| members_from(endpoint, &security))).await;
+        let dialer = self.dialer().map_err(ConfigError::Tls)?;
+        let answers = join_all(self.endpoints.iter().map(|endpoint| members_from(endpoint, &dialer))).await;
         let answers = self.endpoints.iter().zip(answers);
         let mut clusters =
             answers.filter_map(|(endpoint, answer)| Some((endpoint, answer.ok()?.header?.cluster_id)));
@@ -227,14 +231,12 @@ impl Pd {
         Ok((region.ok_or_else(|| PdError("no region holds the key".to_owned()))?, leader))
     }
 
-    /// A new connection with a store, at the address that it has now. The error says why there is none.
+    /// A [connection](Dialer::connect) with a store, at the address that it has now. The error says why there is none.
     pub(crate) async fn connect_with_store(&self, store_id: u64) -> Result<Channel, String> {
         let asked = self.ask(|header| GetStoreRequest { header, store_id }).await;
         let Store { address } =
             asked.map_err(|error| error.to_string())?.store.ok_or("PD does not know it")?;
-        connect(&address, &security(&self.tls)?)
-            .await
-            .map_err(|PdError(reason)| format!("{address}: {reason}"))
+        self.dialer()?.connect(&address).await.map_err(|PdError(reason)| format!("{address}: {reason}"))
     }
 
     /// The regions that PD has heard of, in order: from that with `start` up to the one that reaches `end`, or [`REGIONS_PER_ASK`].
@@ -343,16 +345,20 @@ impl Pd {
         Ok(known.insert(self.find_leader().await?).clone())
     }
 
+    fn dialer(&self) -> Result<Dialer<'_>, String> {
+        Ok(Dialer { security: security(&self.tls)?, last: &self.last_connections })
+    }
+
     async fn find_leader(&self) -> Result<Leader, PdError> {
-        let security = security(&self.tls).map_err(PdError)?;
-        let failure = match self.leader_among(&self.endpoints, None, &security).await {
+        let dialer = self.dialer().map_err(PdError)?;
+        let failure = match self.leader_among(&self.endpoints, None, &dialer).await {
             Ok(leader) => return Ok(leader),
             Err(failure) => failure,
         };
         let is_named = |url: &String| self.endpoints.iter().any(|named| address_in(named) == address_in(url));
         let Members { cluster_id, urls: mut others } = self.members.get();
         others.retain(|url| !is_named(url));
-        let leader = self.leader_among(&others, Some(cluster_id), &security).await.map_err(|_| failure)?;
+        let leader = self.leader_among(&others, Some(cluster_id), &dialer).await.map_err(|_| failure)?;
         warn!(
             members = self.members.get().urls.join(","),
             "another member of PD has named its leader, and none of --pd-endpoints: if they are gone, name these for the next start"
@@ -365,11 +371,11 @@ impl Pd {
         &self,
         endpoints: &[String],
         of_cluster: Option<u64>,
-        security: &SecurityManager,
+        dialer: &Dialer<'_>,
     ) -> Result<Leader, PdError> {
         let mut asked = FuturesUnordered::new();
         for endpoint in endpoints {
-            asked.push(async move { (endpoint, leader_from(endpoint, security).await) });
+            asked.push(async move { (endpoint, leader_from(endpoint, dialer).await) });
         }
         let mut reasons = Vec::new();
         while let Some((endpoint, answer)) = asked.next().await {
@@ -418,18 +424,18 @@ fn authorities(file: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-async fn members_from(endpoint: &str, security: &SecurityManager) -> Result<GetMembersResponse, PdError> {
-    send(connect(endpoint, security).await?, GetMembersRequest::default()).await
+async fn members_from(endpoint: &str, dialer: &Dialer<'_>) -> Result<GetMembersResponse, PdError> {
+    send(dialer.connect(endpoint).await?, GetMembersRequest::default()).await
 }
 
 /// Asks one member who leads, and connects to that one. Also answers all members.
-async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<(Leader, Members), PdError> {
-    let mut answer = members_from(endpoint, security).await?;
+async fn leader_from(endpoint: &str, dialer: &Dialer<'_>) -> Result<(Leader, Members), PdError> {
+    let mut answer = members_from(endpoint, dialer).await?;
     let leader = answer.leader.take().ok_or_else(|| PdError("it knows of no leader".to_owned()))?;
     let members @ Members { cluster_id, .. } = Members::from(answer);
     let mut reason = "the leader has no address".to_owned();
     for url in &leader.client_urls {
-        match connect_with_leader(url, security).await {
+        match connect_with_leader(url, dialer).await {
             Ok(channel) => return Ok((Leader { url: url.clone(), channel, cluster_id }, members)),
             Err(error) => reason = format!("{url}: {error}"),
         }
@@ -439,19 +445,11 @@ async fn leader_from(endpoint: &str, security: &SecurityManager) -> Result<(Lead
 
 /// A member that is cut off from the others names for a minute who led before, and may be the first to answer each time. So that
 /// one has to say itself that it leads.
-async fn connect_with_leader(url: &String, security: &SecurityManager) -> Result<Channel, PdError> {
-    let channel = connect(url, security).await?;
+async fn connect_with_leader(url: &String, dialer: &Dialer<'_>) -> Result<Channel, PdError> {
+    let channel = dialer.connect(url).await?;
     match send(channel.clone(), GetMembersRequest::default()).await?.leader {
         Some(leader) if leader.client_urls.contains(url) => Ok(channel),
         _ => Err(PdError("it does not lead any more".to_owned())),
-    }
-}
-
-async fn connect(address: &str, security: &SecurityManager) -> Result<Channel, PdError> {
-    let connecting = security.connect(address, |channel: Channel| channel);
-    match timeout(REQUEST_TIME_MAX, connecting).await {
-        Ok(connected) => connected.map_err(|error| PdError(deepest(&error))),
-        Err(_) => Err(PdError("no connection in time".to_owned())),
     }
 }
 
