@@ -305,7 +305,8 @@ impl Session {
         true
     }
 
-    /// The client asks how far the whole stream is; it is told as soon as there is something true to say.
+    /// The client asks how far the whole stream is; it is told when nothing else waits. Beside a watcher that starts in the future, that
+    /// may be only when something else has woken the stream.
     pub fn request_progress(&mut self) {
         self.progress_wanted = true;
     }
