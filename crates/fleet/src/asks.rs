@@ -31,8 +31,12 @@ impl<T> Clone for Asks<T> {
 
 /// A handle for asking `question`, and the future that asks: at most two questions at a time, each for all who came
 /// before it was sent. The future ends with `shutdown`, or when the last handle is gone.
+///
+/// A failure that `is_for_all` also goes to those who wait for the next question, or they would wait twice as long for theirs. A timer
+/// for each cost a read a twentieth more.
 pub fn asks<T, F>(
     question: impl Fn() -> F + Send + 'static,
+    is_for_all: fn(&T) -> bool,
     shutdown: Shutdown,
 ) -> (Asks<T>, impl Future<Output = ()> + Send)
 where
@@ -40,12 +44,12 @@ where
     F: Future<Output = T> + Send + 'static,
 {
     let (waiting, waiters) = mpsc::channel(WAITING_MAX);
-    (Asks { waiting }, ask_all(question, waiters, shutdown))
+    (Asks { waiting }, ask_all(question, is_for_all, waiters, shutdown))
 }
 
 impl<T: Send + 'static> Asks<T> {
     /// The answer to a question that is sent after this was called: what was true before the call is known to whoever
-    /// answers. Cancel-safe.
+    /// answers. Or the failure of an earlier one. Cancel-safe.
     pub async fn ask(&self) -> Result<T, NotAsked> {
         let (answer, answered) = oneshot::channel();
         if let Err(refused) = self.waiting.try_send(answer) {
@@ -62,6 +66,7 @@ impl<T: Send + 'static> Asks<T> {
 
 async fn ask_all<T, F>(
     question: impl Fn() -> F,
+    is_for_all: fn(&T) -> bool,
     mut waiters: mpsc::Receiver<oneshot::Sender<T>>,
     shutdown: Shutdown,
 ) where
@@ -75,7 +80,8 @@ async fn ask_all<T, F>(
             biased;
             () = shutdown.begun() => return,
             Some(answer) = under_way.next() => {
-                while is_planted(PlantedBug::AskJoined) && let Ok(late) = waiters.try_recv() {
+                let is_shared = is_for_all(&answer) || is_planted(PlantedBug::AskJoined);
+                while is_shared && let Ok(late) = waiters.try_recv() {
                     let _ = late.send(T::clone(&answer));
                 }
             }
@@ -106,7 +112,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Duration;
 
-    use base::{Random, SeededRandom};
+    use base::{Clock, ManualClock, Random, SeededRandom};
     use futures_util::FutureExt;
     use tokio::task::unconstrained;
     use tokio::time::timeout;
@@ -148,7 +154,7 @@ mod tests {
                     }
                 }
             };
-            let (asks, asking) = asks(question, Shutdown::new());
+            let (asks, asking) = asks(question, |_| false, Shutdown::new());
             let clients = futures_util::future::join_all((0..100).map(|_| {
                 let (asks, random, order) = (asks.clone(), random.clone(), order.clone());
                 async move {
@@ -174,7 +180,7 @@ mod tests {
 
     #[tokio::test]
     async fn those_who_wait_and_are_not_polled_keep_nobody_from_asking() {
-        let (asks, asking) = asks(|| async {}, Shutdown::new());
+        let (asks, asking) = asks(|| async {}, |()| false, Shutdown::new());
         let mut parked: Vec<_> = (0..2 * WAITING_MAX).map(|_| Box::pin(unconstrained(asks.ask()))).collect();
         assert!(parked.iter_mut().all(|asked| asked.now_or_never().is_none()));
         tokio::select! {
@@ -187,10 +193,29 @@ mod tests {
     #[tokio::test]
     async fn who_asks_while_the_process_stops_is_told() {
         let shutdown = Shutdown::new();
-        let (asks, asking) = asks(std::future::pending::<()>, shutdown.clone());
+        let (asks, asking) = asks(std::future::pending::<()>, |()| false, shutdown.clone());
         let stop = async { shutdown.begin() };
         let (answer, (), ()) = tokio::join!(asks.ask(), asking, stop);
         assert_eq!(answer, Err(NotAsked));
         assert_eq!(asks.ask().await, Err(NotAsked));
+    }
+
+    #[tokio::test]
+    async fn who_waits_for_the_questions_before_fails_with_them() {
+        let clock = ManualClock::default();
+        let time = clock.clone();
+        let in_vain = move || {
+            let time = time.clone();
+            async move { time.sleep(Duration::from_secs(7)).await }
+        };
+        let (asks, asking) = asks(in_vain, |()| true, Shutdown::new());
+        let (mut asking, mut answers) =
+            (Box::pin(asking), [(); UNDER_WAY_MAX + 1].map(|()| Box::pin(asks.ask())));
+        for answer in &mut answers {
+            assert_eq!((answer.now_or_never(), (&mut asking).now_or_never()), (None, None));
+        }
+        clock.advance(Duration::from_secs(7));
+        assert_eq!((&mut asking).now_or_never(), None);
+        assert_eq!(answers.map(FutureExt::now_or_never), [Some(Ok(())); UNDER_WAY_MAX + 1]);
     }
 }

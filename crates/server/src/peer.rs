@@ -181,13 +181,9 @@ impl Peers {
             let question = question.clone();
             async move { question.ask().await }
         };
-        let (asks, asking) = fleet::asks(ask, drained.clone());
+        let (asks, asking) = fleet::asks(ask, ask::has_found_nobody, drained.clone());
         supervisor.spawn("questions", TaskKind::Essential, asking);
-        store.ask_through(Arc::new(ask::Leader {
-            asks,
-            clock: clock.clone(),
-            time_max: config.request_timeout,
-        }));
+        store.ask_through(Arc::new(ask::Leader { asks }));
 
         let throttle = Arc::new(Throttle::new(clock.clone(), shutdown.clone()));
         let gate = LeadersGate {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::{Clock, before};
+use base::Clock;
 use fleet::Asks;
 use partition::{Authority, Confirmed, NotConfirmed, Store};
 use proto::peer::{ConfirmRequest, ConfirmResponse};
@@ -17,11 +17,13 @@ use super::{Connection, Heard, Route, Standing};
 use crate::metrics::FleetMetrics;
 pub(super) use streams::Streams;
 
-/// A caller waits so much longer than a question is tried, which knows better why it has failed.
-const GRACE: Duration = Duration::from_millis(100);
-
 /// What the leader said, for all who asked.
 pub(crate) type Answer = Result<Confirmed, NotConfirmed>;
+
+/// Whether a question was tried for all its time, or this process stops.
+pub(crate) fn has_found_nobody(answer: &Answer) -> bool {
+    matches!(answer, Err(NotConfirmed::NoLeader(_)))
+}
 
 /// Asks the leader, whoever that is; a question serves all who came before it was sent.
 pub(crate) struct Question {
@@ -106,40 +108,12 @@ impl Question {
 /// The leader, as the store asks it.
 pub(crate) struct Leader {
     pub(crate) asks: Asks<Answer>,
-    pub(crate) clock: Arc<dyn Clock>,
-    /// That of a [`Question`]. It counts from the call, which may have to wait for the questions before.
-    pub(crate) time_max: Duration,
 }
 
 #[async_trait]
 impl Authority for Leader {
     async fn confirm(&self) -> Answer {
         let stopping = |_| NotConfirmed::NoLeader("this server is stopping".to_owned());
-        let answer =
-            before(self.clock.as_ref(), self.clock.now() + self.time_max + GRACE, self.asks.ask()).await;
-        answer
-            .ok_or_else(|| NotConfirmed::NoLeader("none answers this server".to_owned()))?
-            .map_err(stopping)?
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use base::{ManualClock, Shutdown};
-    use futures_util::FutureExt;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn who_waits_for_the_questions_before_waits_no_longer_in_all() {
-        let (clock, time_max) = (ManualClock::default(), Duration::from_secs(7));
-        let (asks, _busy_with_others) = fleet::asks(std::future::pending, Shutdown::new());
-        let leader = Leader { asks, clock: Arc::new(clock.clone()), time_max };
-        let mut answer = leader.confirm();
-        for wait in [time_max, GRACE] {
-            assert!((&mut answer).now_or_never().is_none());
-            clock.advance(wait);
-        }
-        assert!(matches!(answer.now_or_never(), Some(Err(NotConfirmed::NoLeader(_)))));
+        self.asks.ask().await.map_err(stopping)?
     }
 }
