@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use crate::config::Config;
 use crate::error::text;
 use crate::limits::{CLIENT_AGE_MAX, READ_TIME_MAX, REQUEST_TIME_MAX};
-use crate::pd::Pd;
+use crate::pd::{Pd, certificates};
 use crate::read::view;
 use crate::retry::Tries;
 
@@ -74,7 +74,7 @@ impl Client {
     /// Connects anew before anything fails, if the certificates were renewed or this one is old: else its next new connection, weeks later
     /// and just when PD or a store changes, would be tried in vain for seconds. After an error everything stays as it is.
     pub(crate) async fn refresh(&self, config: &Config) -> Result<(), String> {
-        let (now, certificates) = (config.clock.now(), certificates(config));
+        let (now, certificates) = (config.clock.now(), certificates(config.tls.as_ref()));
         let is_fresh = |made: &Made| made.certificates == certificates && now < made.at + CLIENT_AGE_MAX;
         if !is_fresh(&self.now.read()) {
             let made = make(config, &self.pd).await?;
@@ -133,14 +133,8 @@ async fn make_in_time(config: &Config, pd: &Pd) -> Result<Made, String> {
 }
 
 async fn make(config: &Config, pd: &Pd) -> Result<Made, String> {
-    let (at, certificates) = (config.clock.now(), certificates(config));
+    let (at, certificates) = (config.clock.now(), certificates(config.tls.as_ref()));
     Ok(Made { client: with_request_time(config, pd, REQUEST_TIME_MAX).await?, at, certificates })
-}
-
-/// What a client keeps of the files for TLS, as far as they can be read.
-fn certificates(config: &Config) -> Vec<u8> {
-    let files = config.tls.iter().flat_map(|tls| [&tls.ca_file, &tls.cert_file]);
-    files.flat_map(|file| std::fs::read(file).unwrap_or_default()).collect()
 }
 
 /// A new client, each of whose requests may take so long.

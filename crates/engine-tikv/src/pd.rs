@@ -346,7 +346,11 @@ impl Pd {
     }
 
     fn dialer(&self) -> Result<Dialer<'_>, String> {
-        Ok(Dialer { security: security(&self.tls)?, last: &self.last_connections })
+        Ok(Dialer {
+            certificates: certificates(self.tls.as_ref()),
+            security: security(&self.tls)?,
+            last: &self.last_connections,
+        })
     }
 
     async fn find_leader(&self) -> Result<Leader, PdError> {
@@ -412,6 +416,12 @@ fn security(tls: &Option<Tls>) -> Result<SecurityManager, String> {
     let authorities = signpost::piped(authorities(ca_file)?).map_err(|error| error.to_string())?;
     SecurityManager::load(signpost::path_of(&authorities), cert_file, key_file)
         .map_err(|error| error.to_string())
+}
+
+/// What a client or a connection keeps of the files for TLS, as far as they can be read.
+pub(crate) fn certificates(tls: Option<&Tls>) -> Vec<u8> {
+    let files = tls.into_iter().flat_map(|tls| [&tls.ca_file, &tls.cert_file]);
+    files.flat_map(|file| std::fs::read(file).unwrap_or_default()).collect()
 }
 
 /// What the file of authorities holds. Given an empty one, `tikv-client` would connect in the clear.

@@ -16,13 +16,15 @@ use tracing::warn;
 use super::{PdError, address_in, deepest};
 use crate::limits::{REQUEST_TIME_MAX, SIGN_OF_LIFE_TIME_MAX, STORES_KEPT_MAX};
 
-/// The connection that was made last with each address; of at most [`STORES_KEPT_MAX`].
+/// The connection that was made last with each address, and the certificates of then; of at most [`STORES_KEPT_MAX`].
 #[derive(Default)]
-pub(super) struct LastConnections(Mutex<HashMap<String, Channel>>);
+pub(super) struct LastConnections(Mutex<HashMap<String, (Channel, Vec<u8>)>>);
 
 /// Makes connections with the certificates of one moment.
 pub(super) struct Dialer<'a> {
     pub(super) security: SecurityManager,
+    /// Read before `security` has read them.
+    pub(super) certificates: Vec<u8>,
     pub(super) last: &'a LastConnections,
 }
 
@@ -37,20 +39,21 @@ impl Dialer<'_> {
                     if last.len() >= STORES_KEPT_MAX {
                         last.clear();
                     }
-                    last.insert(address.to_owned(), new.clone());
+                    last.insert(address.to_owned(), (new.clone(), self.certificates.clone()));
                     return Ok(new);
                 }
                 Ok(Err(error)) => deepest(&error),
                 Err(_) => "no connection in time".to_owned(),
             };
         let old = last.lock().get(address).cloned();
-        if let Some(old) = old
+        // A channel connects again by itself, and would trust an authority that was taken away since.
+        if let Some((old, certificates)) = old
+            && certificates == self.certificates
             && timeout(SIGN_OF_LIFE_TIME_MAX, answers(old.clone())).await == Ok(true)
         {
             warn!(
                 address,
-                reason,
-                "no new connection comes about, but the old one answers: look at name servers and certificates"
+                reason, "no new connection comes about, but the old one answers: look at the name servers"
             );
             return Ok(old);
         }
@@ -84,13 +87,20 @@ mod tests {
     async fn where_no_new_connection_comes_about_the_last_one_is_taken_once_it_answers() {
         let (listener, last) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), LastConnections::default());
         let address = listener.local_addr().unwrap().to_string();
-        let dialer = Dialer { security: SecurityManager::default(), last: &last };
+        let [dialer, renewed] = ["old", "new"].map(|pem| Dialer {
+            security: SecurityManager::default(),
+            certificates: pem.into(),
+            last: &last,
+        });
         dialer.connect(&format!("http://{address}")).await.unwrap();
         let (only, _) = listener.accept().await.unwrap();
         drop(listener);
         assert!(dialer.connect(&address).await.is_err(), "it is silent");
         let incoming = stream::iter([io::Result::Ok(only)]).chain(stream::pending());
-        let connected = async { while dialer.connect(&address).await.is_err() {} };
+        let connected = async {
+            while dialer.connect(&address).await.is_err() {}
+            assert!(renewed.connect(&address).await.is_err(), "not with other certificates");
+        };
         tokio::select! {
             ended = Server::builder().add_routes(Routes::default()).serve_with_incoming(incoming) => panic!("{ended:?}"),
             connected = timeout(Duration::from_secs(60), connected) => connected.unwrap(),

@@ -192,7 +192,7 @@ impl Routes {
         (found, open)
     }
 
-    /// Has an exchange with the store of this id. Where that fails, the next one connects anew.
+    /// Has an exchange with the store of this id. Where that fails, the next one connects anew if it can.
     async fn ask<F>(&self, id: u64, lane: Lane, exchange: impl FnOnce(Arc<Store>) -> F) -> Result<(), Failure>
     where
         F: Future<Output = Result<(), Error>>,
