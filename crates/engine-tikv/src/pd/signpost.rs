@@ -116,7 +116,7 @@ impl Service<http::Request<Body>> for Signpost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pd::{Members, Pd};
+    use crate::pd::{LastConnections, Members, Pd};
     use crate::{Config, ConfigError, ConnectError, TikvEngine};
 
     /// The address of a member of this cluster, and what answers there.
@@ -144,8 +144,12 @@ mod tests {
     async fn when_all_members_that_were_named_are_gone_those_are_asked_that_they_have_told_of() {
         let ((new, serves), (stranger, serves_another)) = (member_of(1, &[]).await, member_of(2, &[]).await);
         let (old, served) = member_of(1, &[&stranger, &new]).await;
-        let pd = Pd::new(&Config::new(vec![old.clone()])).unwrap();
-        let leader = async || pd.find_leader().await.map(|leader| leader.url);
+        let mut pd = Pd::new(&Config::new(vec![old.clone()])).unwrap();
+        let mut leader = async || {
+            // Those with a member that is gone would have ended. Here only its listener does.
+            pd.last_connections = LastConnections::default();
+            pd.find_leader().await.map(|leader| leader.url)
+        };
         tokio::select! {
             found = leader() => assert!(found.unwrap().contains(&old)),
             _ = served => unreachable!("it answers until here"),
