@@ -15,7 +15,8 @@ import (
 )
 
 // stream reads a RangeStream to its end and returns its chunks put together. The places of the cuts are each store's
-// own business; that header, more and count are on the last chunk only is not.
+// own business; that header, more and count are on the last chunk only is not, nor that no other one is empty:
+// kube-apiserver fails a list for that.
 func (p *pair) stream(s *side, request *pb.RangeRequest) (*pb.RangeResponse, int, error) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), requestDeadline)
@@ -42,6 +43,9 @@ func (p *pair) stream(s *side, request *pb.RangeRequest) (*pb.RangeResponse, int
 		}
 		if chunk.Header == nil && (chunk.More || chunk.Count != 0) {
 			p.t.Fatalf("%s: more or count on a chunk that is not the last: %v", s.name, chunk)
+		}
+		if chunk.Header == nil && len(chunk.Kvs) == 0 {
+			p.t.Fatalf("%s: chunk %d is empty, and not the last", s.name, chunks)
 		}
 		whole.Header, whole.More, whole.Count = chunk.Header, chunk.More, chunk.Count
 		whole.Kvs = append(whole.Kvs, chunk.Kvs...)
@@ -99,6 +103,22 @@ func TestAStreamedRangeHasTheSameContentAsEtcds(t *testing.T) {
 			request.Limit = limit
 			t.Run(fmt.Sprintf("%s/limit %d", name, limit), func(t *testing.T) { p.with(t).streamOk(request) })
 		}
+	}
+}
+
+// As the next page of a list of Events is, of which many have expired, when the store was restarted since the first.
+func TestAStreamOfBeforeARestartPassesOverDeletedKeys(t *testing.T) {
+	p := start(t)
+	for i := range 105 {
+		p.put.ok(put(fmt.Sprintf("k%03d", i), "value"))
+	}
+	before := p.del.ok(&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("k100")}).Header.Revision
+	p.put.ok(put("k", "later"))
+	p.each(func(s *side) { s.store.Restart() })
+	for _, limit := range []int64{0, 2} {
+		request := listAt("k", before)
+		request.Limit = limit
+		p.streamOk(request)
 	}
 }
 

@@ -33,7 +33,7 @@ type Piece = Result<RangeStreamResponse, Status>;
 /// A piece that is being read, or was.
 type Begun = BoxFuture<'static, Result<Result<RangeResponse, ReadFailure>, Cancelled>>;
 
-/// The answer to `op`, in pieces.
+/// The answer to `op`, in pieces. None but the last is empty: kube-apiserver would fail its list for that.
 pub(crate) fn pieces(
     backend: Arc<Backend>,
     extensions: Extensions,
@@ -41,7 +41,9 @@ pub(crate) fn pieces(
     serializable: bool,
 ) -> BoxStream<'static, Piece> {
     let cursor = Cursor::new(backend.clone(), op, serializable);
-    let pieces = pieces_from(backend, extensions, cursor);
+    // A step over the records of an old state may meet only keys that were deleted, or made later.
+    let tells_something = |piece: &RangeResponse| ready(!piece.kvs.is_empty() || piece.header.is_some());
+    let pieces = pieces_from(backend, extensions, cursor).try_filter(tells_something);
     pieces.map_ok(|piece| RangeStreamResponse { range_response: Some(piece) }).boxed()
 }
 

@@ -6,7 +6,7 @@ use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
 use engine::fault::{Delay, FaultEngine, ReadFault};
 use engine::{Engine, MemoryEngine};
 use layout::KeySpace;
-use model::{Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
+use model::{DeleteOp, Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, ReadRevision, Revision, Txn};
 use partition::{Authority, Confirmed, NotConfirmed, Presence, Settings, Store, World};
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -36,7 +36,7 @@ impl Authority for AnswersOnce {
 
 fn put(number: usize) -> Op {
     Op::Put(PutOp {
-        key: Key::new(format!("{number:03}")).unwrap(),
+        key: key(number),
         value: PutValue::Set("v".into()),
         lease: PutLease::Set(LeaseId::NONE),
         return_previous: false,
@@ -145,10 +145,17 @@ const KEYS: usize = 1000;
 
 /// A stream of [`KEYS`] keys for a client with these turns, behind its first piece.
 async fn under_way(server: &Server, turns: &Arc<Turns>) -> BoxStream<'static, Piece> {
+    under_way_for(server, turns.clone()).await
+}
+
+async fn under_way_for(
+    server: &Server,
+    whose: impl Clone + Send + Sync + 'static,
+) -> BoxStream<'static, Piece> {
     let backend = &server.shared.backend;
     backend.store.keys.txn(Txn { success: (0..KEYS).map(put).collect(), ..Txn::default() }).await.unwrap();
     let mut extensions = Extensions::new();
-    extensions.insert(turns.clone());
+    extensions.insert(whose);
     let mut stream = pieces(backend.clone(), extensions, RangeOp::of(KeyRange::all()), false);
     assert_eq!(keys_of([stream.next().await.unwrap()]), Vec::from_iter(0..10));
     stream
@@ -213,6 +220,40 @@ async fn nothing_comes_behind_a_piece_that_could_not_be_read() {
     let stream = under_way(&server, &Arc::default()).await;
     engine.script_reads([ReadFault::Unavailable]);
     assert_eq!(stream.map(|piece| piece.is_ok()).collect::<Vec<_>>().await, [false]);
+}
+
+/// Gives each of [`KEYS`] keys so many versions, and deletes these. Returns a read of that state, which only the engine tells.
+async fn forgotten(server: &Server, versions: usize, deleted: &[KeyRange]) -> RangeOp {
+    let keys = &server.shared.backend.store.keys;
+    for _ in 0..versions {
+        keys.txn(Txn { success: (0..KEYS).map(put).collect(), ..Txn::default() }).await.unwrap();
+    }
+    for range in deleted.iter().cloned() {
+        keys.txn(Txn::only(Op::Delete(DeleteOp { range, return_previous: false }))).await.unwrap();
+    }
+    let revision = ReadRevision::At(keys.revision());
+    for _ in 0..2 {
+        keys.txn(Txn::only(put(0))).await.unwrap();
+    }
+    RangeOp { revision, ..RangeOp::of(KeyRange::all()) }
+}
+
+fn key(number: usize) -> Key {
+    Key::new(format!("{number:03}")).unwrap()
+}
+
+/// kube-apiserver: "no results were found, but etcd indicated there were more values remaining".
+#[tokio::test]
+async fn no_piece_but_the_last_is_empty_however_many_deleted_keys_lie_between() {
+    let (_, server) = forgetful(at_once()).await;
+    let deleted = [KeyRange::below("100"), KeyRange::between(&key(105), "900"), KeyRange::from(&key(905))];
+    let op = forgotten(&server, 3, &deleted).await;
+    let all: Vec<_> = pieces(server.shared.backend.clone(), Extensions::new(), op, false).collect().await;
+    let told: Vec<_> = all.iter().flatten().filter_map(|piece| piece.range_response.as_ref()).collect();
+    let (last, others) = told.split_last().unwrap();
+    assert!(others.iter().all(|piece| !piece.kvs.is_empty()));
+    assert_eq!((last.header.is_some(), last.count, last.more), (true, 10, false));
+    assert_eq!(keys_of(all), Vec::from_iter((100..105).chain(900..905)));
 }
 
 /// Whether what the first transaction has written to `key` is gone from the engine after ten seconds. A physical compaction does not
