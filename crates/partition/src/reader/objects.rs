@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Direction, KeySpan, Scan, Snapshot};
+use futures_util::future::try_join_all;
 use layout::object::{Object, meta_of};
 use model::{Key, KeyMeta, KeyRange};
 
@@ -11,10 +12,15 @@ use super::scanned::{Scanned, Version};
 use super::{ChunkLimits, KEYS_PER_LOOK_MAX, Page, View};
 use crate::error::ReadFailure;
 use crate::index::Index;
+use crate::state::Shared;
 use crate::values::Found;
 
 /// One step over the object records takes at most this many.
 const RECORDS_PER_STEP_MAX: usize = 4096;
+/// A count goes through so many pieces of its range at the same time, a step of each: as many as scans have turns.
+const COUNTED_PIECES_MAX: usize = 4;
+/// Most ranges end within so many steps. Cutting them would cost a question to the engine, and more steps that each find little.
+const STEPS_BEFORE_PIECES: usize = 4;
 /// A step for few keys takes this many records for each: enough for keys that are written now and then.
 const RECORDS_PER_KEY: usize = 8;
 /// But at least this many.
@@ -29,20 +35,51 @@ const DELETED_BYTES_GUESS: usize = 128 << 10;
 const ALL_KEYS: ChunkLimits = ChunkLimits { keys_max: usize::MAX, bytes_max: usize::MAX, keys_only: true };
 
 impl View {
+    /// The rest of a long range is counted in pieces side by side, on TiKV cut where regions end.
     pub(super) async fn count_in_engine(&self, range: &KeyRange) -> Result<usize, ReadFailure> {
-        let (mut count, mut rest) = (0, Some(range.clone()));
-        while let Some(range) = rest {
+        let (first, rest) = self.count_in_steps(range.clone(), STEPS_BEFORE_PIECES).await?;
+        let Some(rest) = rest else { return Ok(first) };
+        let counting =
+            self.pieces_of(rest).await?.into_iter().map(|piece| self.count_in_steps(piece, usize::MAX));
+        Ok(first + try_join_all(counting).await?.into_iter().map(|(count, _)| count).sum::<usize>())
+    }
+
+    /// Ranges that are `range` together, with about as many records each. The versions of a key stay in one of them.
+    async fn pieces_of(&self, mut range: KeyRange) -> Result<Vec<KeyRange>, ReadFailure> {
+        let Shared { engine, space, .. } = self.shared.as_ref();
+        let mut pieces = Vec::new();
+        for border in engine.split_points(space.object_span(&range).into(), COUNTED_PIECES_MAX).await? {
+            // A hint, which need not be the key of a record.
+            if let Ok((key, _)) = space.decode_object_key(&border)
+                && key.bytes() > range.start()
+                && let Some(rest) = range.starting_at(&key)
+            {
+                pieces.push(range.before(&rest));
+                range = rest;
+            }
+        }
+        pieces.push(range);
+        Ok(pieces)
+    }
+
+    /// The keys that so many steps find at the beginning of `range`, and its rest.
+    async fn count_in_steps(
+        &self,
+        mut range: KeyRange,
+        steps_max: usize,
+    ) -> Result<(usize, Option<KeyRange>), ReadFailure> {
+        let mut count = 0;
+        for _ in 0..steps_max {
             let snapshot: Arc<dyn Snapshot> = self.shared.engine.snapshot().await?.into();
             let scanned = self.scan(&snapshot, &range, ALL_KEYS.keys_max).await?;
             let doubtful = self.not_living_on(&scanned.versions);
             let (live, _) = self.live_versions(snapshot.as_ref(), &doubtful, ALL_KEYS).await?;
             count += scanned.versions.len() - doubtful.len() + live.len();
-            rest = scanned.rest();
-            if rest.is_some() {
-                tokio::task::yield_now().await;
-            }
+            let Some(rest) = scanned.rest() else { return Ok((count, None)) };
+            range = rest;
+            tokio::task::yield_now().await;
         }
-        Ok(count)
+        Ok((count, Some(range)))
     }
 
     fn not_living_on(&self, versions: &[Version]) -> Vec<Version> {

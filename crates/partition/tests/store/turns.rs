@@ -2,20 +2,21 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use base::ManualClock;
 use engine::MemoryEngine;
-use engine::fault::ReadFault;
+use engine::fault::{Delay, FaultEngine, ReadFault};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use layout::map::PartitionMap;
-use model::{KeyRange, Op, RangeOp, ReadRevision, Txn};
+use model::{KeyRange, LeaseId, Op, RangeOp, ReadRevision, Txn};
 use partition::{BatchKind, BatchLimits, ChunkLimits, Gate, Settings, Store};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::common::{Machine, forgetful, key, put, retentive, settle};
+use crate::common::{Machine, delete, forgetful, key, put, put_op, retentive, settle};
 use crate::owners::{way_to, world};
 
 const LARGE_BYTES: usize = 100_000;
@@ -149,4 +150,31 @@ async fn a_scan_of_an_old_state_waits_for_four_others_until_their_turns_lapse_po
     assert!(counts.iter_mut().all(|count| count.now_or_never().is_none()));
     clock.advance(Duration::from_secs(1));
     assert_eq!((&mut counts[4]).await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_long_range_of_an_old_state_is_counted_in_four_pieces_at_a_time() {
+    let [under_way, most] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
+    let seen = most.clone();
+    let counted: Delay = Arc::new(move |_| {
+        most.fetch_max(under_way.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+        let under_way = under_way.clone();
+        Box::pin(settle().map(move |()| _ = under_way.fetch_sub(1, Ordering::Relaxed)))
+    });
+    let engine = Arc::new(FaultEngine::with_delay(Arc::new(MemoryEngine::new()), counted));
+    let keys = Store::open(world(engine.clone(), Arc::default(), 1), forgetful()).await.unwrap().keys;
+    // Six versions of each key, so that borders fall between those of one.
+    for hundred in (0..6).flat_map(|_| 0..30) {
+        let puts = (0..100).map(|number| put_op(&format!("{hundred:02}{number:02}"), "", LeaseId::NONE));
+        keys.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap();
+    }
+    let old = keys.txn(delete("2000")).await.unwrap().revision;
+    for later in [delete("2500"), put("2000", ""), put("28", "")] {
+        keys.txn(later).await.unwrap();
+    }
+    let view = keys.view(ReadRevision::At(old)).await.unwrap();
+    settle().await;
+    engine.script_reads([ReadFault::Delay(Duration::from_secs(1)); 100]);
+    assert_eq!(view.count(&KeyRange::all()).await, Ok(2999));
+    assert_eq!(seen.load(Ordering::Relaxed), 4);
 }
