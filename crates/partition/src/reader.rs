@@ -156,6 +156,13 @@ impl View {
         Ok(Listed { view: self, op, found, count })
     }
 
+    /// As [`View::count`], of what a limit has cut off a range. It is remembered for the next page.
+    pub async fn count_rest(&self, rest: &KeyRange) -> Result<usize, ReadFailure> {
+        let count = self.count(rest).await?;
+        self.remember_rest(rest, count);
+        Ok(count)
+    }
+
     /// Who reads a long list in pieces asks next for what the limit has cut off.
     fn remember_rest(&self, rest: &KeyRange, count: usize) {
         // What a transaction reads may not be published yet, and could still change.

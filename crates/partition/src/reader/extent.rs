@@ -4,7 +4,6 @@ use layout::object::key_only_len;
 use model::{KeyRange, RangeOp};
 
 use super::{KEYS_PER_LOOK_MAX, View};
-use crate::error::ReadFailure;
 use crate::range::is_in_key_order;
 
 /// The keys that answer a range, of which none is in memory.
@@ -42,14 +41,6 @@ impl View {
             })?;
         }
         Some(extent)
-    }
-
-    /// How many keys the limit has cut off. It is remembered for the next page.
-    pub async fn count_behind(&self, extent: &Extent) -> Result<usize, ReadFailure> {
-        let Some(rest) = &extent.rest else { return Ok(0) };
-        let count = self.count(rest).await?;
-        self.remember_rest(rest, count);
-        Ok(count)
     }
 }
 

@@ -53,7 +53,10 @@ impl LongRange {
         op: &RangeOp,
         extent: Extent,
     ) -> Result<LongRange, ReadFailure> {
-        let left_out = view.count_behind(&extent).await?;
+        let left_out = match &extent.rest {
+            Some(rest) => view.count_rest(rest).await?,
+            None => 0,
+        };
         let outcome =
             RangeOutcome { versions: Vec::new(), more: left_out > 0, count: extent.keys + left_out };
         let without_keys = to_proto::range(backend.identity().header(view.newest()), outcome);

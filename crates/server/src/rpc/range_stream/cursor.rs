@@ -126,7 +126,8 @@ impl Cursor {
         self.keys_found += keys.count();
         let left_out = match rest {
             None => 0,
-            Some(rest) if self.count_only || self.keys_found == self.keys_max => view.count(&rest).await?,
+            Some(all) if self.count_only => view.count(&all).await?,
+            Some(rest) if self.keys_found == self.keys_max => view.count_rest(&rest).await?,
             Some(rest) => {
                 self.rest = Some(rest);
                 self.adapt(keys.bytes());

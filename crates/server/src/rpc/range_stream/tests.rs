@@ -256,6 +256,29 @@ async fn no_piece_but_the_last_is_empty_however_many_deleted_keys_lie_between() 
     assert_eq!(keys_of(all), Vec::from_iter((100..105).chain(900..905)));
 }
 
+/// kube-apiserver asks for each page of a list as a stream with a limit.
+#[tokio::test]
+async fn what_is_left_behind_the_pages_of_a_list_is_counted_once() {
+    let reads = Arc::new(AtomicUsize::new(0));
+    let counted = reads.clone();
+    let count = move |_| ready(_ = counted.fetch_add(1, Ordering::Relaxed)).boxed();
+    let (engine, server) = forgetful(Arc::new(count)).await;
+    let op = forgotten(&server, 20, &[]).await;
+    engine.script_reads([ReadFault::Delay(Duration::from_secs(1)); 200]);
+    let page_from = async |first| {
+        let op = RangeOp { range: KeyRange::from(&key(first)), limit: 3, ..op.clone() };
+        let mut page: Vec<_> =
+            pieces(server.shared.backend.clone(), Extensions::new(), op, true).collect().await;
+        (page.pop().unwrap().unwrap().range_response.unwrap().count, reads.swap(0, Ordering::Relaxed))
+    };
+    let ((all, reads_of_first), (rest, reads_of_second)) = (page_from(0).await, page_from(3).await);
+    assert_eq!((all, rest), (1000, 997));
+    assert!(
+        reads_of_second < reads_of_first / 2,
+        "{reads_of_second} reads, and {reads_of_first} for the first"
+    );
+}
+
 /// Whether what the first transaction has written to `key` is gone from the engine after ten seconds. A physical compaction does not
 /// tell: it waits for no reader.
 pub(crate) async fn is_reclaimed_soon(engine: &FaultEngine, clock: &ManualClock, key: &[u8]) -> bool {
