@@ -119,9 +119,21 @@ impl Caller {
         }
     }
 
-    /// Waits until the client has room, however long that takes.
-    pub(crate) async fn room(&self, clock: &dyn Clock) {
-        self.has_room_before(Duration::MAX, clock).await;
+    /// Waits for the turn of a further piece of a range, and for half of the client's room to be free, however long that takes.
+    ///
+    /// The other half is for its writes, gets and watches. kube-apiserver leaves a stream unread when its own client stalls, and when
+    /// an object cannot be decoded: any number of these may hold a piece.
+    pub(crate) async fn begin_piece(&self, clock: &dyn Clock) -> SemaphorePermit<'_> {
+        let client = self.client();
+        loop {
+            // With the turn in hand: else all streams would find the same room. Nobody keeps it from pages while there is none.
+            let turn = client.turns.list(true).await;
+            if client.has_room(client.limits.bytes_per_client_max / 2) {
+                return turn;
+            }
+            drop(turn);
+            clock.sleep(ROOM_AGAIN_AFTER).await;
+        }
     }
 
     async fn has_room_before(&self, late: Duration, clock: &dyn Clock) -> bool {

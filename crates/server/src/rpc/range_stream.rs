@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use base::{Cancelled, begin_ahead, in_own_task};
-use futures_util::future::{BoxFuture, FutureExt, ready};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture, ready};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use model::RangeOp;
 use partition::ReadFailure;
@@ -74,10 +74,13 @@ impl Pieces {
             return Ok(None);
         }
         let stopped = |Cancelled| Status::from(EtcdError::Stopped);
-        let extensions = self.extensions.clone();
-        let _turn = wait(&self.backend, &extensions, self.cursor.is_at_start()).await?;
-        // That goes on also when the client stops taking: it holds the revision.
-        let mut pieces = in_own_task(self.begin_more()).await.map_err(stopped)?.map_err(failure::read)?;
+        // That goes on also when the client stops taking: it holds a turn, and the revision.
+        let in_turn = async move {
+            let extensions = self.extensions.clone();
+            let _turn = wait(&self.backend, &extensions, self.cursor.is_at_start()).await?;
+            self.begin_more().await.map_err(failure::read)
+        };
+        let mut pieces = in_own_task(in_turn).await.map_err(stopped)??;
         let first = pieces.begun.pop_front().expect("one is begun, unless the range was at its end");
         let piece = first.await.map_err(stopped)?.map_err(failure::read)?;
         Ok(Some((piece, pieces)))
@@ -104,7 +107,7 @@ impl Pieces {
 }
 
 /// Waits until the next piece may be read: a client may have many streams, and take nothing. The first one is a page as any other.
-/// A stream that is under way is not refused, and waits for no turn: it may not be polled for long, and would keep that.
+/// A stream that is under way is not refused.
 async fn wait<'a>(
     backend: &Backend,
     extensions: &'a Extensions,
@@ -113,10 +116,10 @@ async fn wait<'a>(
     if is_first {
         return backend.begin_list(extensions, true).await;
     }
-    if let Some(caller) = extensions.get::<Arc<Caller>>() {
-        caller.room(backend.clock.as_ref()).await;
-    }
-    Ok(None)
+    Ok(OptionFuture::from(
+        extensions.get::<Arc<Caller>>().map(|caller| caller.begin_piece(backend.clock.as_ref())),
+    )
+    .await)
 }
 
 #[cfg(test)]

@@ -10,10 +10,12 @@ use model::{DeleteOp, Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, Rea
 use partition::{Authority, Confirmed, NotConfirmed, Presence, Settings, Store, World};
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::coop::unconstrained;
 use watch::History;
 
 use super::*;
-use crate::config::Config;
+use crate::clients::{Clients, ROOM_AGAIN_AFTER};
+use crate::config::{ClientLimits, Config};
 use crate::metrics::Metrics;
 use crate::server::{Parts, Server};
 use crate::watch::PartitionHistory;
@@ -212,6 +214,38 @@ async fn what_is_read_ahead_takes_turns_of_the_client_and_a_stream_is_whole_with
     assert_eq!(taken.len(), all);
     let rest: Vec<_> = under_way(&server, &turns).await.collect().await;
     assert_eq!(keys_of(rest), Vec::from_iter(10..KEYS));
+}
+
+/// Whether the next piece comes, when everybody has done what there is to do.
+async fn goes_on(stream: &mut BoxStream<'static, Piece>) -> bool {
+    for _ in 0..100 {
+        if stream.next().now_or_never().is_some() {
+            return true;
+        }
+        tokio::task::yield_now().await;
+    }
+    false
+}
+
+/// Else those that kube-apiserver leaves unread would have all of its calls refused.
+#[tokio::test]
+async fn streams_take_turns_for_their_pieces_and_leave_half_of_their_clients_room() {
+    let (clock, limits) = (ManualClock::default(), ClientLimits::default());
+    let (_, server) = forgetful_at(at_once(), clock.clone()).await;
+    let caller =
+        Caller::new(Clients::new(limits.clone()).connect("192.0.2.1".parse().unwrap()).unwrap(), None);
+    let mut stream = under_way_for(&server, caller.clone()).await;
+    let unread = caller.begin_call(0).unwrap();
+    unread.answer(limits.bytes_per_client_max / 2 + 1);
+    assert!(!goes_on(&mut stream).await);
+    let pages: Vec<_> =
+        std::iter::from_fn(|| unconstrained(caller.begin_list(true, &clock)).now_or_never()?.ok()).collect();
+    assert_eq!(pages.len(), 256, "it keeps no turn while it waits for room");
+    drop(unread);
+    clock.advance(ROOM_AGAIN_AFTER);
+    assert!(!goes_on(&mut stream).await);
+    drop(pages);
+    assert!(goes_on(&mut stream).await);
 }
 
 #[tokio::test]
