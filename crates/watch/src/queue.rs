@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::collections::btree_map::IntoValues;
 use std::collections::hash_map::Entry;
 
 use foldhash::HashMap;
@@ -50,6 +51,15 @@ impl Queue {
 impl Extend<WatchId> for Queue {
     fn extend<I: IntoIterator<Item = WatchId>>(&mut self, ids: I) {
         ids.into_iter().for_each(|id| self.push_back(id));
+    }
+}
+
+impl IntoIterator for Queue {
+    type Item = WatchId;
+    type IntoIter = IntoValues<u64, WatchId>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.by_ticket.into_values()
     }
 }
 

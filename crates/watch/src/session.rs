@@ -1,3 +1,5 @@
+mod progress;
+
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use crate::history::{History, HistoryError, HistoryPage};
 use crate::hub::{Hub, Joining, Member, Signal};
 use crate::queue::Queue;
 use crate::watcher::{Request, WatchId};
+use progress::Barrier;
 
 /// A response ends at the first revision that brings its events, with what they replaced, to this many bytes: large
 /// enough that a client that catches up is not slowed down by headers, small enough that many streams fit in memory.
@@ -44,8 +47,11 @@ pub struct Session {
     due: BTreeSet<WatchId>,
     /// The revisions that watchers were told to start at.
     starts: BTreeSet<(Revision, WatchId)>,
-    /// The client asked how far all of them are.
+    /// The client asked how far all of them are, and no barrier is set for that yet.
     progress_wanted: bool,
+    barrier: Option<Barrier>,
+    /// What was sent last was the progress of one who was due.
+    due_had_turn: bool,
     /// What is being read; it survives when the future of `next` is dropped: a client that asks for progress more often than
     /// a part of history can be read would hold it up for ever.
     reading: Option<Reading>,
@@ -229,6 +235,8 @@ impl Session {
             due: BTreeSet::new(),
             starts: BTreeSet::new(),
             progress_wanted: false,
+            barrier: None,
+            due_had_turn: false,
             reading: None,
             staged: None,
             history_had_turn: false,
@@ -261,6 +269,8 @@ impl Session {
             return Err(Refusal::EmptyRange);
         }
         let id = self.choose_id(request.id)?;
+        // It would hear of progress below where it began, or of what it has still to read.
+        self.lift_barrier();
         let joining = Joining { id, range: &request.range, filter: request.filter, signal: &self.signal };
         let (revision, phase) = match request.start {
             None => {
@@ -291,6 +301,7 @@ impl Session {
         let Some(watcher) = self.watchers.remove(&id) else { return false };
         self.leave(id, &watcher);
         self.ready.remove(id);
+        self.barrier.iter_mut().for_each(|barrier| barrier.owing.remove(id));
         self.behind.remove(id);
         self.due.remove(&id);
         if let Some(start) = watcher.request.start {
@@ -305,24 +316,6 @@ impl Session {
         true
     }
 
-    /// The client asks how far the whole stream is; it is told when nothing else waits. Beside a watcher that starts in the future, that
-    /// may be only when something else has woken the stream.
-    pub fn request_progress(&mut self) {
-        self.progress_wanted = true;
-    }
-
-    /// The interval of progress notifications has passed: watchers that want them and were told nothing since the
-    /// last tick are to say how far they are.
-    pub fn tick(&mut self) {
-        self.due.clear();
-        for (&id, watcher) in &mut self.watchers {
-            if watcher.request.progress && !watcher.told {
-                self.due.insert(id);
-            }
-            watcher.told = false;
-        }
-    }
-
     /// What to send next; waits until there is something.
     ///
     /// Cancel-safety: nothing is lost when the future is dropped.
@@ -332,13 +325,11 @@ impl Session {
                 return Ok(update);
             }
             self.signal.take_ready(&mut self.ready);
-            if is_planted(PlantedBug::ProgressBeforeEvent)
-                && let Some(update) = self.progress()
-            {
+            if let Some(update) = self.progress() {
                 return Ok(update);
             }
             let history_first = !self.history_had_turn && !self.behind.is_empty();
-            if !self.ready.is_empty() && !history_first {
+            if self.barrier.is_some() || !self.ready.is_empty() && !history_first {
                 self.history_had_turn = false;
                 self.stage_ready();
             } else if !self.behind.is_empty() {
@@ -348,9 +339,7 @@ impl Session {
                 self.history_had_turn = true;
                 // History that is in memory never has anybody wait, however long it is and however little of it is wanted.
                 tokio::task::coop::consume_budget().await;
-            } else if let Some(update) = self.progress() {
-                return Ok(update);
-            } else if self.ready.is_empty() {
+            } else {
                 self.signal.notified().await;
             }
         }
@@ -430,9 +419,10 @@ impl Session {
         Ok(Some(Update::Events { id, events, revision }))
     }
 
-    /// Stages what the next ready watcher was handed.
+    /// Stages what the next ready watcher was handed; while there is a barrier, what the next one owes below that.
     fn stage_ready(&mut self) {
-        let Some(id) = self.ready.pop_front() else { return };
+        let turns = self.barrier.as_mut().map_or(&mut self.ready, |barrier| &mut barrier.owing);
+        let Some(id) = turns.pop_front() else { return };
         let Some(watcher) = self.watchers.get_mut(&id) else { return };
         let Phase::Keeping { place, member } = &watcher.phase else { return };
         let mut inbox = member.inbox.lock();
@@ -440,17 +430,8 @@ impl Session {
         inbox.is_listed = false;
         // Above the position a revision may be here in part.
         let position = self.hub.position();
-        let mut events: Vec<Arc<Event>> = Vec::new();
-        let mut bytes = 0;
-        while let Some(event) = inbox.peek(position) {
-            let revision = event.change.revision;
-            let new_revision = events.last().is_none_or(|last| last.change.revision != revision);
-            if new_revision && bytes >= UPDATE_BYTES_MAX {
-                break;
-            }
-            bytes += event.key_value.len();
-            events.extend(inbox.take());
-        }
+        let through = self.barrier.as_ref().map_or(position, |barrier| barrier.revision);
+        let events = inbox.take_through(through, UPDATE_BYTES_MAX);
         if inbox.is_empty()
             && let Some(next) = inbox.lagging
         {
@@ -459,10 +440,13 @@ impl Session {
             watcher.phase = Phase::Behind { next };
             self.hub.reads_history(&self.signal, (id, &watcher.request.range), next);
             self.behind.push_back(id);
-        } else if inbox.peek(position).is_some() {
+            if next <= through {
+                self.lift_barrier();
+            }
+        } else if inbox.has_through(position) {
             inbox.is_listed = true;
-            drop(inbox);
-            self.ready.push_back(id);
+            let barrier = self.barrier.as_mut().filter(|_| inbox.has_through(through));
+            barrier.map_or(&mut self.ready, |barrier| &mut barrier.owing).push_back(id);
         }
         if let Some(last) = events.last() {
             let revision = last.change.revision;
@@ -536,9 +520,9 @@ impl Session {
     /// have something: what is read may be out of reach for long.
     async fn finish_reading(&mut self) -> Option<(Revision, Result<HistoryPage, HistoryError>)> {
         let Reading { position, page, .. } = self.reading.as_mut()?;
-        let (ready, signal) = (&self.ready, &self.signal);
+        let (others_have_nothing, signal) = (self.ready.is_empty() && self.due.is_empty(), &self.signal);
         let others = async {
-            if ready.is_empty() {
+            if others_have_nothing {
                 signal.notified().await;
             }
         };
@@ -556,42 +540,6 @@ impl Session {
     fn compacted(&mut self, id: WatchId, compacted: Revision) -> Update {
         self.cancel(id);
         Update::Compacted { id, compacted, revision: self.hub.position() }
-    }
-
-    /// What can be said about progress, when nobody reads history. `None` also when there turns out to be something
-    /// to send first.
-    fn progress(&mut self) -> Option<Update> {
-        if !self.progress_wanted && self.due.is_empty() {
-            return None;
-        }
-        // In this order: what was handed out up to the position is among the ready ones then.
-        let position = self.hub.settled_position();
-        self.signal.take_ready(&mut self.ready);
-        if !self.ready.is_empty() && !is_planted(PlantedBug::ProgressBeforeEvent) {
-            return None;
-        }
-        if self.progress_wanted && !self.watchers.is_empty() && self.all_reach(position) {
-            self.progress_wanted = false;
-            return Some(Update::Progress { id: None, revision: position });
-        }
-        while let Some(id) = self.due.pop_first() {
-            if self.watchers.get(&id).is_some_and(|watcher| watcher.reaches(position)) {
-                return Some(Update::Progress { id: Some(id), revision: position });
-            }
-        }
-        None
-    }
-
-    fn all_reach(&self, position: Revision) -> bool {
-        self.starts.last().is_none_or(|(start, _)| *start <= position)
-    }
-}
-
-impl Watcher {
-    /// Whether progress at `position` means something to the watcher: one that starts in the future must not hear
-    /// of revisions before its start.
-    fn reaches(&self, position: Revision) -> bool {
-        self.request.start.is_none_or(|start| start <= position)
     }
 }
 

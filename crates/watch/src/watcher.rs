@@ -90,16 +90,25 @@ impl Inbox {
         true
     }
 
-    /// The next event, if its revision is not above `position`.
-    pub(crate) fn peek(&self, position: Revision) -> Option<&Arc<Event>> {
-        self.events.front().filter(|event| event.change.revision <= position)
+    /// Whether an event waits whose revision is not above `through`.
+    pub(crate) fn has_through(&self, through: Revision) -> bool {
+        self.events.front().is_some_and(|event| event.change.revision <= through)
     }
 
-    /// Takes the next event.
-    pub(crate) fn take(&mut self) -> Option<Arc<Event>> {
-        let event = self.events.pop_front()?;
-        self.bytes = self.bytes.saturating_sub(event.key_value.len());
-        Some(event)
+    /// Takes whole revisions that are not above `through`, and no further one once their events hold `bytes_max`.
+    pub(crate) fn take_through(&mut self, through: Revision, bytes_max: usize) -> Vec<Arc<Event>> {
+        let (mut bytes, mut last) = (0, Revision::NONE);
+        let taken = self.events.iter().take_while(|event| {
+            let revision = event.change.revision;
+            let is_taken = revision <= through && (revision == last || bytes < bytes_max);
+            if is_taken {
+                (bytes, last) = (bytes + event.key_value.len(), revision);
+            }
+            is_taken
+        });
+        let count = taken.count();
+        self.bytes -= bytes;
+        self.events.drain(..count).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

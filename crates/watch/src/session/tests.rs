@@ -1,3 +1,5 @@
+mod progress;
+
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -491,40 +493,6 @@ fn without_r22_it_comes_without() {
 }
 
 #[test]
-fn progress_waits_until_every_watcher_of_the_stream_has_everything() {
-    let mut store = Store::new();
-    for _ in 0..6 {
-        store.put("a");
-    }
-    let mut session = store.session();
-    session.request_progress();
-    assert_eq!(line(poll(&mut session)), "-", "there is nobody whose progress it could be");
-    session.watch(request("z", "zz", None)).unwrap();
-    session.watch(request("a", "b", Some(2))).unwrap();
-    let told: Vec<_> = std::iter::from_fn(|| poll(&mut session)).map(|update| line(Some(update))).collect();
-    assert_eq!(told.last().unwrap(), "progress -1 7");
-    assert_eq!(told.len(), 4, "three steps of history came first: {told:?}");
-}
-
-#[test]
-fn a_tick_makes_those_speak_who_were_told_nothing() {
-    let mut store = Store::new();
-    let mut session = store.session();
-    session.watch(Request { progress: true, ..request("a", "b", None) }).unwrap();
-    session.watch(Request { progress: true, ..request("c", "d", None) }).unwrap();
-    session.watch(request("e", "f", None)).unwrap();
-    store.put("a");
-    assert_eq!(line(poll(&mut session)), "0 [put a@2] 2");
-    session.tick();
-    assert_eq!(line(poll(&mut session)), "progress 1 2");
-    assert_eq!(line(poll(&mut session)), "-");
-    session.tick();
-    let mut told = [line(poll(&mut session)), line(poll(&mut session))];
-    told.sort();
-    assert_eq!(told, ["progress 0 2", "progress 1 2"]);
-}
-
-#[test]
 fn numbers_are_given_in_order_and_taken_ones_are_refused() {
     let store = Store::new();
     let mut session = store.session();
@@ -788,22 +756,6 @@ fn a_compaction_ends_a_crowd_of_watchers_in_their_order() {
         assert_eq!(line(poll(&mut session)), format!("compacted {id} 3"));
     }
     assert_eq!((session.len(), session.behind_count()), (0, 0));
-}
-
-#[test]
-fn a_crowd_says_how_far_it_is_while_its_stream_waits_for_one_that_starts_in_the_future() {
-    let mut session = Store::new().session();
-    let asking = || Request { progress: true, ..request("a", "b", None) };
-    let ids: Vec<_> = (0..CROWD).map(|_| session.watch(asking()).unwrap().id).collect();
-    let late = session.watch(request("a", "b", Some(9))).unwrap().id;
-    session.request_progress();
-    session.tick();
-    for WatchId(id) in ids {
-        assert_eq!(line(poll(&mut session)), format!("progress {id} 1"));
-    }
-    assert_eq!(line(poll(&mut session)), "-");
-    session.cancel(late);
-    assert_eq!(line(poll(&mut session)), "progress -1 1");
 }
 
 #[test]
