@@ -84,6 +84,18 @@ pub struct LinkSettings {
     pub secure: Option<Arc<dyn Secure>>,
 }
 
+impl LinkSettings {
+    /// In the clear, and with the system's resolver, which knows no address yet.
+    pub fn new(
+        cluster_id: u64,
+        clock: Arc<dyn Clock>,
+        supervisor: Supervisor,
+        keepalive: Duration,
+    ) -> LinkSettings {
+        LinkSettings { cluster_id, clock, supervisor, keepalive, resolver: Resolver::default(), secure: None }
+    }
+}
+
 /// A connection's bytes.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -324,13 +336,18 @@ where
         let origin: PeerUrl = peer.url.parse().map_err(|error: PeerUrlError| error.to_string())?;
         let LinkSettings { clock, resolver, .. } = &self.settings;
         let without_answer = async {
-            clock.sleep(LOOK_UP_PATIENCE).await;
-            self.connect_where_it_was(peer, &origin).await
+            // Again and again: it may be about to listen, and a look-up takes seconds to fail.
+            loop {
+                clock.sleep(LOOK_UP_PATIENCE).await;
+                if let Some(connected) = self.connect_where_it_was(peer, &origin).await {
+                    return connected;
+                }
+            }
         };
         let found = tokio::select! {
             biased;
             found = resolver.look_up(&origin, clock.as_ref()) => found,
-            Some(connected) = without_answer => return Ok(connected),
+            connected = without_answer => return Ok(connected),
         };
         match found {
             Ok(addresses) => self.connect_in_time(peer, &origin, &addresses).await,

@@ -150,12 +150,8 @@ impl Peers {
         let secure = fleet.tls.clone().map(|tls| -> Arc<dyn Secure> { Arc::new(tls) });
         let cluster_id = store.cluster_id;
         let settings = LinkSettings {
-            cluster_id,
-            clock: clock.clone(),
-            supervisor: supervisor.clone(),
-            keepalive,
-            resolver: fleet::Resolver::default(),
             secure,
+            ..LinkSettings::new(cluster_id, clock.clone(), supervisor.clone(), keepalive)
         };
         let (link, driver) = fleet::link(settings.clone());
         let own = own_member(store, config, &fleet);

@@ -21,7 +21,7 @@ const LOOK_UP_TIME_MAX: Duration = Duration::from_secs(15);
 /// After so long without an answer a name is looked up once more: behind the address of a name server there are mostly several.
 pub(super) const LOOK_UP_PATIENCE: Duration = Duration::from_millis(200);
 /// So often at a time. Each takes a thread until the system gives it up.
-const LOOK_UPS_MAX: u32 = 4;
+pub(super) const LOOK_UPS_MAX: u32 = 4;
 
 type Addresses = Vec<SocketAddr>;
 type LookUp = dyn Fn(PeerUrl) -> BoxFuture<'static, io::Result<Addresses>> + Send + Sync;

@@ -1,11 +1,12 @@
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use base::SystemClock;
 use http_body_util::Full;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::resolver::LOOK_UPS_MAX;
 use super::*;
 
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -25,14 +26,8 @@ fn running_with(
     let shutdown = Shutdown::new();
     let supervisor = Supervisor::new(shutdown.clone());
     let clock = Arc::new(SystemClock);
-    let (link, driver) = link(LinkSettings {
-        cluster_id: 7,
-        clock,
-        supervisor: supervisor.clone(),
-        keepalive: KEEPALIVE,
-        resolver,
-        secure: None,
-    });
+    let (link, driver) =
+        link(LinkSettings { resolver, ..LinkSettings::new(7, clock, supervisor.clone(), KEEPALIVE) });
     let (peers, known) = watch::channel(None);
     let driven = driver.run(known, shutdown.clone());
     supervisor.spawn("link", TaskKind::Request, async move {
@@ -263,6 +258,27 @@ async fn without_name_servers_a_new_leader_is_found_where_it_was_as_an_owner() {
             assert_eq!(connected(&mut link).await.peer.term, term);
         }
     }
+}
+
+#[tokio::test]
+async fn where_it_was_it_is_tried_again_while_the_look_up_goes_on() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, look_ups) = (listener.local_addr().unwrap(), Arc::new(AtomicU32::new(0)));
+    let counted = look_ups.clone();
+    let resolver = Resolver::new(move |_| {
+        let is_first = counted.fetch_add(1, Ordering::Relaxed) == 0;
+        async move { if is_first { Ok(vec![address]) } else { std::future::pending().await } }
+    });
+    let (mut link, peers, _shutdown, _supervisor) = running_with(resolver);
+    peers.send_replace(peer(&listener, 1));
+    for _refused in 0..3 {
+        drop(listener.accept().await.unwrap());
+    }
+    let _both_ends = tokio::join!(served(&listener), connected(&mut link));
+    assert!(
+        look_ups.load(Ordering::Relaxed) <= 1 + LOOK_UPS_MAX,
+        "the look-up was waited out, and begun anew"
+    );
 }
 
 #[tokio::test]

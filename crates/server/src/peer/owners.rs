@@ -157,14 +157,12 @@ mod tests {
     #[tokio::test]
     async fn a_partition_takes_a_few_bytes_to_be_told_and_each_owner_is_told_once() {
         let shutdown = Shutdown::new();
-        let settings = LinkSettings {
-            cluster_id: 7,
-            clock: Arc::new(ManualClock::default()),
-            supervisor: Supervisor::new(shutdown.clone()),
-            keepalive: std::time::Duration::from_secs(60),
-            resolver: fleet::Resolver::default(),
-            secure: None,
-        };
+        let settings = LinkSettings::new(
+            7,
+            Arc::new(ManualClock::default()),
+            Supervisor::new(shutdown.clone()),
+            std::time::Duration::from_secs(60),
+        );
         let [leader, other] = [0, 1].map(|own| Owners::new(own, settings.clone(), shutdown.clone()));
         let member = |incarnation| Member {
             incarnation,

@@ -267,14 +267,7 @@ mod tests {
     fn standing(time: &ManualClock, here: watch::Receiver<bool>) -> Standing {
         let (clock, shutdown) = (Arc::new(time.clone()), Shutdown::new());
         let supervisor = Supervisor::new(shutdown.clone());
-        let settings = LinkSettings {
-            cluster_id: 7,
-            clock: clock.clone(),
-            supervisor,
-            keepalive: LEASE,
-            resolver: fleet::Resolver::default(),
-            secure: None,
-        };
+        let settings = LinkSettings::new(7, clock.clone(), supervisor, LEASE);
         Standing::new(here, (shutdown.clone(), shutdown), clock, fleet::link(settings).0)
     }
 

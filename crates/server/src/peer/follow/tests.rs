@@ -188,14 +188,8 @@ impl Follows {
         let leader = source("leader", named(members)).serve(&supervisor).await;
 
         let shared_clock: Arc<dyn Clock> = Arc::new(clock.clone());
-        let settings = LinkSettings {
-            cluster_id: 7,
-            clock: shared_clock.clone(),
-            supervisor: supervisor.clone(),
-            keepalive: Duration::from_secs(60),
-            resolver: fleet::Resolver::default(),
-            secure: None,
-        };
+        let settings =
+            LinkSettings::new(7, shared_clock.clone(), supervisor.clone(), Duration::from_secs(60));
         let drained = Shutdown::new();
         let (link, driver) = fleet::link(settings.clone());
         let leader = Peer { name: leader.name, term: 1, url: leader.peer_urls[0].clone() };

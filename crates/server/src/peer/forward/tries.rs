@@ -68,14 +68,12 @@ mod tests {
     impl Follower {
         fn new() -> Follower {
             let (clock, stops) = (ManualClock::default(), Shutdown::new());
-            let settings = LinkSettings {
-                cluster_id: 7,
-                clock: Arc::new(clock.clone()),
-                supervisor: Supervisor::new(stops.clone()),
-                keepalive: Duration::from_secs(60),
-                resolver: fleet::Resolver::default(),
-                secure: None,
-            };
+            let settings = LinkSettings::new(
+                7,
+                Arc::new(clock.clone()),
+                Supervisor::new(stops.clone()),
+                Duration::from_secs(60),
+            );
             let (leads, here) = watch::channel(false);
             let link = fleet::link(settings.clone()).0;
             let shared_clock = Arc::new(clock.clone());

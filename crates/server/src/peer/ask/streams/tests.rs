@@ -77,14 +77,12 @@ impl Leader {
             let service = service_fn(move |request| leader.clone().serve(request));
             http2::Builder::new(TokioExecutor::new()).serve_connection(socket, service).await
         });
-        let (mut link, driver) = fleet::link(LinkSettings {
-            cluster_id: 7,
-            clock: Arc::new(ManualClock::default()),
-            supervisor: supervisor.clone(),
-            keepalive: Duration::from_secs(3600),
-            resolver: fleet::Resolver::default(),
-            secure: None,
-        });
+        let (mut link, driver) = fleet::link(LinkSettings::new(
+            7,
+            Arc::new(ManualClock::default()),
+            supervisor.clone(),
+            Duration::from_secs(3600),
+        ));
         let (_peer, known) = tokio::sync::watch::channel(Some(Peer { name: "a".to_owned(), term: 1, url }));
         supervisor.spawn("link", TaskKind::Request, driver.run(known, Shutdown::new()));
         link.changed().await;
