@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::{Clock, Shutdown, before};
 use fleet::{Member, Peer};
+use futures_util::FutureExt;
 use futures_util::stream::{self, Stream, StreamExt};
 use partition::{FromOwner, Store};
 use prometheus_client::metrics::counter::Counter;
@@ -84,13 +85,14 @@ impl Owning {
         let mut to_here = Some(to_here);
         let mut owning = pin!(self.store.own(from_leader, to_leader));
         let (mut link, mut unreached) = (self.link.clone(), self.unreached.clone());
-        let mut is_unreached = pin!(async { drop(unreached.wait_for(Option::is_some).await) });
+        // Its sender goes with the last call of a process that stops, which says nothing of the engine.
+        let mut is_unreached = pin!(async { unreached.wait_for(Option::is_some).await.is_ok() }.fuse());
         loop {
             let message = tokio::select! {
                 biased;
                 // Not before everything is given back, whatever else ends.
                 () = &mut owning => return,
-                () = &mut is_unreached => break,
+                true = &mut is_unreached => break,
                 () = link.changed(), if to_here.is_some() => match link.connection() {
                     Some(now) if now.id != connection.id => break,
                     // A leader that stops takes nothing new, but still hears what became of the last batches, and says so.
