@@ -149,10 +149,10 @@ impl Asking {
     }
 
     /// Completes when the partition is to be given back. Cancel-safe.
-    pub(crate) async fn recalled(&self) {
+    pub(crate) fn recalled(&self) -> impl Future<Output = ()> + use<> {
         let mut recalled = self.recalled.clone();
         // Who would recall it has gone: then it is over as well.
-        let _ = recalled.wait_for(|recalled| *recalled).await;
+        async move { drop(recalled.wait_for(|recalled| *recalled).await) }
     }
 }
 

@@ -14,6 +14,7 @@ mod settling;
 mod turns;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use base::{Failure, OthersFirst};
@@ -122,7 +123,12 @@ impl Sequencer {
             others_first.run().await;
             let gathered = self.gather(first, commands);
             others_first.found(gathered.len());
-            self.commit_all(gathered).await?;
+            let recalled = self.source.recalled();
+            tokio::select! {
+                biased;
+                committed = self.commit_all(gathered) => committed?,
+                never = turn_away(commands, recalled) => match never {},
+            }
         }
     }
 
@@ -299,4 +305,14 @@ impl Sequencer {
         let range = self.shared.look_up(|map| map.range(self.place()));
         self.shared.state.read().attachments.within(lease, &range).take(count_max).count()
     }
+}
+
+/// Once the partition is `recalled`, sends those who wait to its next owner: the batch before them may be stuck for longer than they
+/// have time. Cancel-safe.
+async fn turn_away(commands: &mut mpsc::Receiver<Command>, recalled: impl Future<Output = ()>) -> Infallible {
+    recalled.await;
+    while let Some(command) = commands.recv().await {
+        command.fail(TxnFailure::Elsewhere);
+    }
+    std::future::pending().await
 }

@@ -149,10 +149,14 @@ impl Source {
     }
 
     /// Completes when the partition has to be given back. Cancel-safe.
-    pub(crate) async fn recalled(&self) {
-        match self {
-            Source::Here { .. } => std::future::pending().await,
-            Source::Leader(asking) => asking.recalled().await,
+    pub(crate) fn recalled(&self) -> impl Future<Output = ()> + use<> {
+        let recalled = match self {
+            Source::Here { .. } => None,
+            Source::Leader(asking) => Some(asking.recalled()),
+        };
+        async move {
+            let Some(recalled) = recalled else { return std::future::pending().await };
+            recalled.await;
         }
     }
 }

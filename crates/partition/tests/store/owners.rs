@@ -1,12 +1,13 @@
 //! Leader and owner of a partition as each of them sees the other, where one of them is late or its messages are lost.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, ManualClock, SeededRandom, Shutdown, Supervisor};
 use engine::fault::{CommitFault, FaultEngine, ReadFault};
 use engine::{Engine, MemoryEngine};
+use futures_util::FutureExt;
 use futures_util::future::{join, join3};
 use layout::log::{Epoch, Incarnation, PartitionId};
 use layout::map::PartitionMap;
@@ -116,6 +117,24 @@ async fn no_write_waits_at_an_owner_that_was_recalled_while_it_took_the_partitio
                 () = settle() => panic!("it waits behind what is stuck"),
             }
             leader.says.send(ToOwner::Granted(first, request, Err("it is over".to_owned()))).unwrap();
+        };
+        join(owner.txn(put("a", "stuck")), meanwhile).await.0.unwrap_err();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn writes_that_wait_behind_a_stuck_batch_go_to_the_next_owner_when_the_partition_is_recalled() {
+    with_owner(async |owner, mut leader| {
+        let tenure = leader.assign(1).await;
+        let meanwhile = async {
+            let (_, request) = leader.asked().await;
+            let mut behind = pin!(owner.txn(put("a", "behind")));
+            assert!((&mut behind).now_or_never().is_none());
+            leader.says.send(ToOwner::Recall(tenure)).unwrap();
+            settle().await;
+            assert_eq!(behind.now_or_never(), Some(Err(TxnFailure::Elsewhere)));
+            leader.says.send(ToOwner::Granted(tenure, request, Err("it is over".to_owned()))).unwrap();
         };
         join(owner.txn(put("a", "stuck")), meanwhile).await.0.unwrap_err();
     })
