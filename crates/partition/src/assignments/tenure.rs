@@ -111,12 +111,13 @@ impl Assigned {
         self.give_up_detaching();
         let taking_back = TakingBack { assignments: &assignments, office, partition: self.tenure.partition };
         let has_left_nothing = end == End::Released && open.numbers.is_empty();
-        if has_left_nothing && office.opening.world.supervisor.shutdown().has_begun() {
-            // The next leader takes all over together, and waits for the end of this owner's line.
-            drop(self);
-            if !shared_log.leave_until(wanted, &office.term_ended).await {
-                return Ok(());
-            }
+        let stops = office.opening.world.supervisor.shutdown().has_begun();
+        // An owner that was silent hears that it has lost all when its line ends, and taking back may last for days. But with the line
+        // a leader that stops keeps the lead, which it needs to find what was left.
+        let _line = (stops && !has_left_nothing).then_some(self);
+        // The next leader takes all over together.
+        if stops && has_left_nothing && !shared_log.leave_until(wanted, &office.term_ended).await {
+            return Ok(());
         }
         taking_back.run((&shared_log, log), open, has_left_nothing).await
     }

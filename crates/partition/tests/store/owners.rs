@@ -561,6 +561,27 @@ async fn a_lease_does_not_wait_for_an_owner_that_has_gone_while_its_partition_ca
     assert_eq!(keys.delete_attached(LEASE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
 }
 
+/// Else it would go on taking writes for all its partitions, and wait for revisions that nobody gives.
+#[tokio::test]
+async fn an_owner_that_was_silent_hears_of_the_end_before_its_partition_is_taken_back() {
+    let clock = Arc::<ManualClock>::default();
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let leader = Store::open(world(engine.clone(), clock.clone(), 1), retentive()).await.unwrap();
+    let (assignments, member) = (leader.assignments(), Incarnation(7));
+    let ((to_owner, mut hears), (says, from_owner)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let taking_back = engine.hold_next_commit();
+    tokio::join!(assignments.serve(member, from_owner, to_owner), async {
+        assert!(assignments.assign(0, Some(member)));
+        let Some(ToOwner::Assign(tenure, _)) = hears.recv().await else { panic!("it is assigned") };
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        drop(says);
+        taking_back.reached().await;
+        settle().await;
+        assert!(hears.is_closed());
+        taking_back.release();
+    });
+}
+
 #[tokio::test]
 async fn however_often_it_is_tried_a_partition_is_taken_back_at_the_next_epoch() {
     let clock = Arc::<ManualClock>::default();
