@@ -11,7 +11,7 @@ mod program;
 mod proxy;
 
 use base::{PlantedBug, is_found_by};
-use clients::{connect, events_until, get, pause, put, try_get, wanting_a_leader, watch_range};
+use clients::{Renewals, connect, events_until, get, pause, put, try_get, wanting_a_leader, watch_range};
 use cluster::Cluster;
 use members::{Member, PATIENT, STEADY, members, members_with};
 use proto::etcdserverpb::cluster_client::ClusterClient;
@@ -89,8 +89,7 @@ async fn a_server_that_misses_the_leader_sends_renewals_elsewhere_before_they_ti
     network.cut();
     cut_off.program.log_line("the connection to another server has ended");
     cut_off.program.log_line("no connection to another server");
-    let renewals = LeaseClient::new(cut_off.connect().await).lease_keep_alive(tokio_stream::pending()).await;
-    let refused = renewals.unwrap_err();
+    let refused = Renewals::open(&cut_off.connect().await).await.renew(7).await.unwrap_err();
     assert_eq!(
         (refused.code(), refused.message()),
         (tonic::Code::Unavailable, "this server reaches no leader: ask another one")
@@ -163,20 +162,17 @@ async fn no_lease_is_kept_alive_through_a_leader_that_cannot_see_that_it_was_rep
     let [_blind] = members(&cluster.second_entrance(), ["a"]).await;
     let other = Member::start(&cluster, "b");
     other.ready().await;
-    let mut client = LeaseClient::new(other.connect().await);
-    client.lease_grant(LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
-    let (renew, renewals) = tokio::sync::mpsc::unbounded_channel();
-    renew.send(LeaseKeepAliveRequest { id: 7 }).unwrap();
-    let renewals = tokio_stream::wrappers::UnboundedReceiverStream::new(renewals);
-    let mut renewed = client.lease_keep_alive(renewals).await.unwrap().into_inner();
-    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
+    let channel = other.connect().await;
+    LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
+    let mut renewals = Renewals::open(&channel).await;
+    assert_eq!(renewals.renew(7).await.unwrap().ttl, 600);
     cluster.admin(&format!("/cut?region={region}"));
     while put(&other.connect_again().await, "k", "1").await.is_err() {
         pause().await;
     }
-    // The stream may have ended already.
-    let _ = renew.send(LeaseKeepAliveRequest { id: 7 });
-    assert_eq!(renewed.message().await.unwrap_err().message(), "etcdserver: leader changed");
+    let renewed = renewals.renew(7).await.unwrap();
+    let own_id = other.status().await.header.unwrap().member_id;
+    assert_eq!((renewed.ttl, renewed.header.unwrap().member_id), (600, own_id));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -272,11 +268,11 @@ async fn call_with_a_long_method(address: &str) {
 async fn a_call_with_a_long_method_does_not_cut_its_server_off() {
     let cluster = Cluster::start();
     let [_leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
-    let (renew, renewals) = tokio::sync::mpsc::channel(1);
-    let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
-    let mut client = LeaseClient::new(other.connect().await);
-    let mut renewed = client.lease_keep_alive(renewals).await.unwrap().into_inner();
     call_with_a_long_method(&other.address).await;
-    renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
-    assert_eq!(renewed.message().await.unwrap().unwrap().id, 7, "on the same connection with the leader");
+    let outcome = |outcome| other.metric(&format!("orlop_forwarded_calls_total{{outcome=\"{outcome}\"}}"));
+    assert_eq!(
+        ["answered", "undetermined"].map(outcome),
+        [Some(1), Some(0)],
+        "the connection was there to the end"
+    );
 }

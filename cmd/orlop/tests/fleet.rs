@@ -16,6 +16,8 @@ mod proxy;
 mod behind;
 #[path = "fleet/identity.rs"]
 mod identity;
+#[path = "fleet/renewals.rs"]
+mod renewals;
 #[path = "fleet/slow_clients.rs"]
 mod slow_clients;
 #[path = "fleet/stops.rs"]

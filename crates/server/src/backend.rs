@@ -21,6 +21,7 @@ use crate::metrics::Metrics;
 use crate::observe::HotPrefixes;
 use crate::peer::Peers;
 use crate::peer::caller::OnBehalf;
+use crate::peer::forward::Sender;
 use crate::permissions::{Access, Permissions};
 use crate::rpc::defragment::Defragmentations;
 use crate::trace::Traces;
@@ -88,6 +89,11 @@ impl Backend {
         turn.map(Some).inspect_err(|_| {
             self.metrics.clients.refused_calls.inc();
         })
+    }
+
+    /// What sends calls to the other servers.
+    pub(crate) fn sender<'a>(&'a self, peers: &'a Peers) -> Sender<'a> {
+        Sender { peers, clock: self.clock.as_ref(), request_timeout: self.config.request_timeout }
     }
 
     /// The header of an answer at `revision`.

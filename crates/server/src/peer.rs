@@ -34,7 +34,7 @@ use layout::log::Incarnation;
 use model::Revision;
 use parking_lot::Mutex;
 use partition::{Assignments, Leader, Store, UserKeys};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tonic::body::Body;
 use tracing::warn;
 
@@ -42,7 +42,7 @@ use crate::config::Config;
 use crate::grpc::paths::is_keyed;
 use crate::metrics::FleetMetrics;
 use crate::tls::TlsConnector;
-pub(crate) use answers::{elsewhere, not_leading};
+pub(crate) use answers::{elsewhere, not_leading, wants_one_round};
 pub use balance::SplitAbove;
 use feed::Feeds;
 pub use heartbeat::SetAside;
@@ -122,10 +122,7 @@ pub(crate) struct Peers {
     /// Room for the calls that are forwarded, and for their bytes.
     room: forward::Room,
     pub(crate) backlog: forward::Backlog,
-    /// One permit for each snapshot of the leader that may be passed on.
-    snapshots_passed: Arc<Semaphore>,
-    /// And for each stream of any kind.
-    streams_passed: Arc<Semaphore>,
+    snapshots: forward::Snapshots,
     /// Runs what takes them to others, until no call is under way any more.
     tasks: (Supervisor, Shutdown),
     pub(crate) departure: Arc<OnceLock<Departure>>,
@@ -242,8 +239,7 @@ impl Peers {
             heard,
             metrics,
             room: forward::Room::new(),
-            snapshots_passed: Arc::new(Semaphore::new(forward::SNAPSHOTS_PASSED_MAX)),
-            streams_passed: Arc::new(Semaphore::new(forward::STREAMS_PASSED_MAX)),
+            snapshots: forward::Snapshots::default(),
             backlog: forward::Backlog::default(),
             tasks: (supervisor.clone(), drained),
             departure: Arc::default(),

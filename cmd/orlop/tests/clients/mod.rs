@@ -12,10 +12,16 @@ use std::time::Duration;
 
 use base::{Clock, Random, SystemClock, SystemRandom};
 use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
+};
 use tokio::runtime::{Handle, Id};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
@@ -190,4 +196,27 @@ pub fn wanting_a_leader<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     request
+}
+
+/// A stream of keep-alives.
+pub struct Renewals {
+    asked: UnboundedSender<LeaseKeepAliveRequest>,
+    answers: Streaming<LeaseKeepAliveResponse>,
+}
+
+impl Renewals {
+    /// On which nothing is said yet.
+    pub async fn open(channel: &Channel) -> Renewals {
+        let (asked, requests) = unbounded_channel();
+        let mut client = LeaseClient::new(channel.clone());
+        let answers =
+            client.lease_keep_alive(UnboundedReceiverStream::new(requests)).await.unwrap().into_inner();
+        Renewals { asked, answers }
+    }
+
+    /// The answer to one more, or why the stream has ended.
+    pub async fn renew(&mut self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        let _ = self.asked.send(LeaseKeepAliveRequest { id });
+        self.answers.message().await.map(Option::unwrap)
+    }
 }

@@ -76,21 +76,6 @@ async fn a_rolling_restart_fails_no_request_but_those_of_the_one_that_goes() {
     }
 }
 
-/// etcd's client gives its leases up for lost when it hears that there is no leader.
-#[tokio::test(flavor = "multi_thread")]
-async fn who_keeps_a_lease_alive_through_another_server_hears_of_a_change_of_leaders() {
-    let cluster = Cluster::start();
-    let [leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
-    let mut client = LeaseClient::new(other.connect().await);
-    let granted = client.lease_grant(LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap().into_inner();
-    let renewal = LeaseKeepAliveRequest { id: granted.id };
-    let requests = tokio_stream::StreamExt::chain(tokio_stream::once(renewal), tokio_stream::pending());
-    let mut renewed = client.lease_keep_alive(requests).await.unwrap().into_inner();
-    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 60);
-    leader.program.signal(Signal::KILL);
-    assert_eq!(renewed.message().await.unwrap_err().message(), "etcdserver: leader changed");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_stops_keeps_the_lead_for_what_it_has_begun() {
     // A machine that stands still for a second takes the lead from it too, but hardly each time.

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use tonic_health::server::HealthReporter;
 use tracing::{Instrument, Span};
 
-use super::paths::{forwarded_service, is_endless, is_forwarded, is_keyed};
+use super::paths::{KEEP_ALIVE, forwarded_service, is_endless, is_forwarded, is_keyed};
 use super::request_body::discard;
 use super::response_body::Counted;
 use super::services::{Answering, Services, answered};
@@ -75,12 +75,10 @@ impl Calls {
 
     fn forwarding<'a>(&'a self, peers: &'a Peers) -> Forwarding<'a> {
         Forwarding {
-            peers,
+            sender: self.backend.sender(peers),
             here: &self.services,
             keys: &self.backend.store.keys,
             max_txn_ops: self.backend.config.max_txn_ops,
-            clock: self.backend.clock.as_ref(),
-            request_timeout: self.backend.config.request_timeout,
             body_bytes_max: body_bytes_max(self.message_bytes_max()),
         }
     }
@@ -146,9 +144,11 @@ pub(crate) fn code_of(response: &Response<Body>) -> Option<Code> {
 }
 
 /// Whether a client's call may have to be carried out by another member. Also where there is one partition: it may be split, and a
-/// part given away, before the call has its turn.
+/// part given away, before the call has its turn. A stream of keep-alives stays here, and what comes on it goes on.
 fn is_carried_elsewhere(path: &str, peers: &Peers) -> bool {
-    is_forwarded(path) && (!peers.standing.leads_here() || (peers.spreads() && is_keyed(path)))
+    is_forwarded(path)
+        && path != KEEP_ALIVE
+        && (!peers.standing.leads_here() || (peers.spreads() && is_keyed(path)))
 }
 
 /// Whether a call that another member forwards may have to go on from here to the owner of its keys.

@@ -1,6 +1,6 @@
-//! Bodies with one message, by gRPC's framing ("Length-Prefixed-Message" in its PROTOCOL-HTTP2.md).
+//! Messages in bodies, by gRPC's framing ("Length-Prefixed-Message" in its PROTOCOL-HTTP2.md).
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame};
@@ -31,6 +31,13 @@ pub(crate) fn message_of(mut body: Bytes) -> Option<Bytes> {
     (compressed == 0 && u32::try_from(body.len()) == Ok(length)).then_some(body)
 }
 
+/// The first message of what has arrived, with its prefix; `None` while it is not whole.
+pub(crate) fn take_message(arrived: &mut BytesMut) -> Option<Bytes> {
+    let [_, length @ ..] = *arrived.first_chunk::<PREFIX_BYTES>()?;
+    let end = PREFIX_BYTES.checked_add(u32::from_be_bytes(length) as usize)?;
+    (arrived.len() >= end).then(|| arrived.split_to(end).freeze())
+}
+
 /// The body of an answer that is there as a whole. An error has none, and says all in its headers.
 pub(crate) fn whole_answer(body: Bytes, trailers: HeaderMap) -> Body {
     match body.is_empty() && trailers.is_empty() {
@@ -53,7 +60,7 @@ pub(super) fn answer_in_pieces(pieces: BoxStream<'static, Result<Bytes, Status>>
 }
 
 /// What ends a call with this status.
-pub(super) fn trailers(status: Status) -> HeaderMap {
+pub(crate) fn trailers(status: Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     // Its text is a header's value as it stands.
     let _ = status.add_header(&mut trailers);

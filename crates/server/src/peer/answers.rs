@@ -2,7 +2,7 @@
 
 use fleet::CLUSTER_HEADER;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 /// The one asked has done nothing, because it does not lead.
@@ -11,6 +11,9 @@ const NOT_LEADING_NAME: &str = "orlop-not-leading";
 
 /// The leader passes a call on that another member has forwarded.
 const PASSED_ON: HeaderName = HeaderName::from_static("orlop-passed-on");
+
+/// Keep-alives are answered as far as they can be at once.
+const ONE_ROUND: &str = "orlop-one-round";
 
 /// What is said of a change to keys that another member owns.
 pub(crate) fn elsewhere() -> Status {
@@ -52,6 +55,17 @@ pub(super) fn mark_passed_on(headers: &mut HeaderMap) {
 /// Whether a call was passed on by a leader: it goes no further.
 pub(super) fn was_passed_on(headers: &HeaderMap) -> bool {
     headers.contains_key(PASSED_ON)
+}
+
+/// Marks keep-alives whose answers reach their client only when the call has ended. A client counts a TTL from when it hears of
+/// it, so none may wait for a later one.
+pub(super) fn mark_one_round(headers: &mut HeaderMap) {
+    headers.insert(ONE_ROUND, HeaderValue::from_static("1"));
+}
+
+/// Whether a stream of keep-alives is to end behind the first ones that are answered together.
+pub(crate) fn wants_one_round(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(ONE_ROUND)
 }
 
 /// The cluster whose member forwarded a call.

@@ -22,7 +22,7 @@ use crate::clients::{ROOM_TIME_MAX, Turns};
 use crate::error::EtcdError;
 use crate::failure;
 use crate::leases::TTL_SECS_MIN;
-use crate::permissions::Access;
+use crate::peer::wants_one_round;
 
 /// How often an id is drawn for a lease before its grant is given up: 63 random bits are taken already about never.
 const DRAWS_MAX: usize = 8;
@@ -74,15 +74,19 @@ impl LeaseService {
 /// Answers the first ones of the requests that are `waiting`, at least one. An error is the very first one's.
 async fn keep_alive(
     backend: &Backend,
-    access: &Access,
+    extensions: &Extensions,
     waiting: &[Result<LeaseKeepAliveRequest, Status>],
 ) -> Result<Vec<LeaseKeepAliveResponse>, Status> {
-    let mut allowed = waiting.iter().map(|request| {
-        let lease = LeaseId(request.clone()?.id);
-        access.write_lease(lease, &backend.store.keys).map(|()| lease)
-    });
-    let mut leases = Vec::from_iter(allowed.next().transpose()?);
-    leases.extend(allowed.map_while(Result::ok));
+    let asked = until_error(waiting.iter().map(|request| Ok(LeaseId(request.clone()?.id))))?;
+    if let Some(peers) = &backend.peers
+        && let Some(renewed) = backend.sender(peers).renew(extensions, &asked).await?
+    {
+        return Ok(renewed);
+    }
+    // Asked each time: what a client may do can change while its stream lives.
+    let access = backend.access(extensions);
+    let allowed = |lease| access.write_lease(lease, &backend.store.keys).map(|()| lease);
+    let leases = until_error(asked.into_iter().map(allowed))?;
     // Before the renewal: else a lease could end at a revision at which the client was told that it lives.
     let header = backend.newest_header();
     let ttls = backend.leases.renew(&leases, VANISHING_PATIENCE).await?;
@@ -92,6 +96,12 @@ async fn keep_alive(
         .zip(ttls)
         .map(|(LeaseId(id), ttl)| LeaseKeepAliveResponse { header, id, ttl })
         .collect())
+}
+
+/// Those before the first error; that error where there are none.
+fn until_error(mut leases: impl Iterator<Item = Result<LeaseId, Status>>) -> Result<Vec<LeaseId>, Status> {
+    let first = leases.next().transpose()?;
+    Ok(first.into_iter().chain(leases.map_while(Result::ok)).collect())
 }
 
 #[async_trait]
@@ -129,8 +139,8 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (_, extensions, requests) = request.into_parts();
-        // Also a silent stream takes a place at the server that passes it on, which all clients share.
+        let (metadata, extensions, requests) = request.into_parts();
+        // What waits on it takes room at a server that passes it on, which all clients share.
         self.0.access(&extensions).grant()?;
         let state = (requests.ready_chunks(KEEPALIVES_TOGETHER_MAX), Vec::new(), self.0.clone(), extensions);
         let answers =
@@ -139,12 +149,12 @@ impl Lease for LeaseService {
                     let Some(arrived) = requests.next().await else { return Ok::<_, Status>(None) };
                     waiting = arrived;
                 }
-                // Asked each time: what a client may do can change while its stream lives.
-                let answers = keep_alive(&backend, &backend.access(&extensions), &waiting).await?;
+                let answers = keep_alive(&backend, &extensions, &waiting).await?;
                 let left = waiting.split_off(answers.len());
                 Ok(Some((stream::iter(answers).map(Ok), (requests, left, backend, extensions))))
             });
-        Ok(Response::new(answers.try_flatten().boxed()))
+        let rounds = if wants_one_round(&metadata) { 1 } else { usize::MAX };
+        Ok(Response::new(answers.take(rounds).try_flatten().boxed()))
     }
 
     async fn lease_time_to_live(

@@ -253,3 +253,16 @@ async fn the_longest_ttls_add_up_in_the_metrics() {
     assert_eq!(sum.unwrap().parse(), Ok(27e9));
     server.stop().await;
 }
+
+/// Another server hears of the answers when the call has ended, and the next round may wait for a lease to vanish.
+#[tokio::test]
+async fn keep_alives_that_another_server_passes_on_end_with_their_first_round() {
+    let server = TestServer::start().await;
+    let renewal = LeaseKeepAliveRequest { id: grant(&server, 0, 60).await };
+    let mut call = tonic::Request::new(tokio_stream::iter([renewal; 300]));
+    call.metadata_mut().insert("orlop-one-round", "1".parse().unwrap());
+    let answers = server.lease().lease_keep_alive(call).await.unwrap().into_inner();
+    let ttls: Vec<_> = answers.map(|answer| answer.unwrap().ttl).collect().await;
+    assert!((1..=256).contains(&ttls.len()) && ttls.iter().all(|ttl| *ttl == 60), "{ttls:?}");
+    server.stop().await;
+}

@@ -5,9 +5,10 @@ use model::{Op, Txn};
 use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
-use super::{DELETE_RANGE, Forwarding, PUT, TXN};
+use super::Forwarding;
 use crate::convert::from_proto;
 use crate::grpc::message::message_of;
+use crate::grpc::paths::{DELETE_RANGE, PUT, TXN};
 use crate::rpc::answer::brings_little;
 
 /// What decides on a call's way.
@@ -23,12 +24,12 @@ pub(super) struct Keyed {
 impl Forwarding<'_> {
     /// Reads a call. What it decodes to is not kept while it waits: that may take a hundred times its bytes.
     pub(super) fn keyed(&self, path: &str, body: &Bytes) -> Keyed {
-        if self.peers.standing.leads_here() && !self.peers.has_owners() {
+        if self.sender.peers.standing.leads_here() && !self.sender.peers.has_owners() {
             // It goes nowhere. That is known without reading it, and whoever carries it out sees to the rest.
             return Keyed { place: None, brings_little: true };
         }
         let Some(txn) = txn_of(path, body, self.max_txn_ops) else { return Keyed::default() };
-        let place = self.peers.has_owners().then(|| self.keys.place_of(&txn)).flatten();
+        let place = self.sender.peers.has_owners().then(|| self.keys.place_of(&txn)).flatten();
         Keyed { place, brings_little: brings_little(&txn) }
     }
 }

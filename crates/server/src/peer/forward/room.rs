@@ -13,6 +13,9 @@ const FORWARDED_BYTES_MAX: usize = 128 << 20;
 const LARGE_BYTES_MAX: usize = 8 << 20;
 /// Calls on one connection that read many values. They wait for their turns at the other end, which small writes do not need.
 const READING_MUCH_MAX: usize = 256;
+/// Calls with keep-alives on one connection, of 4 KiB at most. They have room of their own: they need no commit, and leases would run
+/// out while writes wait for the engine.
+const RENEWING_MAX: usize = 1024;
 /// The bytes are counted in pieces of this size.
 const BYTES_PER_PERMIT: usize = 1 << 10;
 
@@ -27,14 +30,13 @@ pub(crate) struct Share {
     room: Room,
     large: Window,
     reading_much: Window,
+    renewing: Window,
 }
 
 /// The room that one call takes, until it is dropped.
-pub(in crate::peer) struct Taken {
-    _reading_much: Option<Turn>,
-    _large: Option<Turn>,
-    _of_share: [Turn; 2],
-    _of_room: [Turn; 2],
+pub(in crate::peer) enum Taken {
+    Call { _reading_much: Option<Turn>, _large: Option<Turn>, _of_share: [Turn; 2], _of_room: [Turn; 2] },
+    Renewals { _of_share: Turn },
 }
 
 impl Room {
@@ -56,7 +58,7 @@ impl Room {
     pub(in crate::peer) async fn take(&self, share: &Share, bytes: usize, reads_much: bool) -> Taken {
         let pieces = bytes / BYTES_PER_PERMIT + 1;
         // The narrowest first: who waits there holds nothing that others need.
-        Taken {
+        Taken::Call {
             _reading_much: if reads_much { Some(share.reading_much.take(1).await) } else { None },
             _large: if bytes > BODY_BYTES_MAX { Some(share.large.take(pieces).await) } else { None },
             _of_share: [share.room.calls.take(1).await, share.room.bytes.take(pieces).await],
@@ -65,11 +67,23 @@ impl Room {
     }
 }
 
+impl Share {
+    /// Waits until there is room for a call with keep-alives. Cancel-safe.
+    pub(in crate::peer) async fn take_for_renewals(&self) -> Taken {
+        Taken::Renewals { _of_share: self.renewing.take(1).await }
+    }
+}
+
 impl Default for Share {
     fn default() -> Share {
         let room = Room::of(FORWARDED_MAX / 2, FORWARDED_BYTES_MAX / 2);
         let large = Window::new(LARGE_BYTES_MAX / BYTES_PER_PERMIT);
-        Share { room, large, reading_much: Window::new(READING_MUCH_MAX) }
+        Share {
+            room,
+            large,
+            reading_much: Window::new(READING_MUCH_MAX),
+            renewing: Window::new(RENEWING_MAX),
+        }
     }
 }
 
@@ -126,6 +140,14 @@ mod tests {
         let mut waiting = pin!(room.take(&share, 1536 << 10, false));
         assert!((&mut waiting).now_or_never().is_none());
         assert!(room.take(&share, 100, false).now_or_never().is_some());
+    }
+
+    #[test]
+    fn renewals_wait_for_one_another_and_not_for_writes() {
+        let (room, share) = (Room::new(), Share::default());
+        let _writes = fill(&room, &share, 100);
+        let renewing: Vec<_> = std::iter::from_fn(|| share.take_for_renewals().now_or_never()).collect();
+        assert_eq!(renewing.len(), RENEWING_MAX);
     }
 
     #[test]

@@ -1,0 +1,277 @@
+//! One try to have another member carry a call out.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{Clock, PlantedBug, before, is_planted};
+use bytes::Bytes;
+use fleet::Unsent;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, Method, Request, Response, Uri, Version, header};
+use http_body::Body as _;
+use http_body_util::BodyExt;
+use tonic::Status;
+use tonic::body::Body;
+use tracing::{Instrument, debug, warn};
+
+use super::{Taken, whole};
+use crate::clients::{Caller, Turns};
+use crate::error::EtcdError;
+use crate::grpc::message::whole_answer;
+use crate::grpc::paths::{COMPACT, KEEP_ALIVE, MOVE, may_bring_much};
+use crate::peer::{Connection, Peers, answers, caller, packed};
+use crate::trace;
+
+/// Headers of one connection, which are not passed on to another.
+const OF_A_CONNECTION: [HeaderName; 4] =
+    [header::CONNECTION, header::TRANSFER_ENCODING, header::CONTENT_LENGTH, header::HOST];
+
+/// What another member has to know of a call as its client has said it.
+const SAID_BY_CLIENT: [&str; 5] = ["content-type", "te", "grpc-encoding", "grpc-timeout", "traceparent"];
+/// None of these is longer. Headers that do not fit into a few frames would end the connection, which all clients share.
+const SAID_BYTES_MAX: usize = 100;
+
+/// Sends calls to other members.
+#[derive(Clone, Copy)]
+pub(crate) struct Sender<'a> {
+    pub(crate) peers: &'a Peers,
+    pub(crate) clock: &'a dyn Clock,
+    /// How long a call may wait and be worked on.
+    pub(crate) request_timeout: Duration,
+}
+
+impl Sender<'_> {
+    /// When a call is given up: what its client allows, if that is less than this server does.
+    pub(super) fn deadline(&self, headers: &HeaderMap) -> Duration {
+        self.clock.now() + time_limit(headers).unwrap_or(self.request_timeout).min(self.request_timeout)
+    }
+
+    /// Has another member carry a call out; `None` when that one has certainly done nothing.
+    pub(super) async fn send(
+        &self,
+        head: &Parts,
+        body: &Bytes,
+        brings_little: bool,
+        (connection, late): (&Connection, Duration),
+    ) -> Result<Option<Response<Body>>, Status> {
+        let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
+        let reads_much = !brings_little && may_bring_much(head.uri.path());
+        let room = async {
+            match head.uri.path() {
+                KEEP_ALIVE => connection.shared.share.take_for_renewals().await,
+                _ => self.peers.room.take(&connection.shared.share, body.len(), reads_much).await,
+            }
+        };
+        let Some(room) = before(self.clock, late, room).await else {
+            self.tell_of_lateness(head, connection, "a call was not sent: too many wait for another server");
+            return Err(EtcdError::Unhealthy.into());
+        };
+        let together = brings_little && goes_together(head, body);
+        let sending =
+            pin!(self.exchange(head, body, (connection, room), together).instrument(trace::forward()));
+        let sent = match may_take_long {
+            // An end that is not there shows in the connection.
+            true => sending.await,
+            false => match before(self.clock, late, sending).await {
+                Some(sent) => sent,
+                None => {
+                    self.tell_of_lateness(head, connection, "another server has not answered in time");
+                    return Err(EtcdError::Timeout.into());
+                }
+            },
+        };
+        match sent {
+            Ok(response) if answers::says_not_leading(response.headers()) => {
+                debug!(server = connection.peer.name, "it has not looked at a call, which is another one's");
+                Ok(None)
+            }
+            // It has happened, and no error says so: this one leaves it open.
+            Ok(response) if is_too_much(&response, head) => Err(EtcdError::Timeout.into()),
+            Ok(response) => Ok(Some(response)),
+            Err(Unsent::Certainly(error)) => {
+                debug!(server = connection.peer.name, error, "a call was not sent");
+                Ok(None)
+            }
+            Err(Unsent::Perhaps(_)) if is_planted(PlantedBug::SentAgain) => Ok(None),
+            Err(Unsent::Perhaps(error)) => {
+                warn!(server = connection.peer.name, error, "the outcome of a forwarded call is unknown");
+                Err(EtcdError::Timeout.into())
+            }
+        }
+    }
+
+    /// Counts what has become of a call: an answer, or why there is none.
+    pub(super) fn count(&self, outcome: Result<(), &Status>) {
+        let metrics = &self.peers.metrics;
+        match outcome {
+            Ok(()) => metrics.forwarded.inc(),
+            Err(status) if status.message() == EtcdError::Timeout.text() => metrics.forwarded_perhaps.inc(),
+            Err(_) => metrics.not_forwarded.inc(),
+        };
+    }
+
+    /// Logs that a call was given up. That says nothing of the other server where the client has allowed little time, and it
+    /// could fill the log so.
+    fn tell_of_lateness(&self, head: &Parts, connection: &Connection, what: &str) {
+        match time_limit(&head.headers).is_some_and(|limit| limit < self.request_timeout) {
+            true => debug!(server = connection.peer.name, "{what}"),
+            false => warn!(server = connection.peer.name, "{what}"),
+        }
+    }
+
+    /// The answer of another member: to a call that goes with others, where it can, or by itself.
+    async fn exchange(
+        &self,
+        head: &Parts,
+        body: &Bytes,
+        (connection, room): (&Connection, Taken),
+        goes_together: bool,
+    ) -> Result<Response<Body>, Unsent> {
+        if let Some(queue) = goes_together.then(|| self.peers.together(connection)).flatten() {
+            let mut headers = HeaderMap::new();
+            self.say(&mut headers, head);
+            return queue.send(head.uri.path(), headers, body.clone(), room).await;
+        }
+        Box::pin(self.exchange_alone(head, body, connection)).await
+    }
+
+    async fn exchange_alone(
+        &self,
+        head: &Parts,
+        body: &Bytes,
+        connection: &Connection,
+    ) -> Result<Response<Body>, Unsent> {
+        let request = self.addressed(head, whole(body), connection).map_err(Unsent::Certainly)?;
+        let (head, body) = connection.send(request).await?.into_parts();
+        // All of it at once, however fast the client takes it: what is left on the connection holds others up there.
+        let body = body.collect().await.map_err(|error| Unsent::Perhaps(error.to_string()))?;
+        let trailers = body.trailers().cloned().unwrap_or_default();
+        let body = whole_answer(body.to_bytes(), trailers);
+        Ok(without_connection(Response::from_parts(head, body)))
+    }
+
+    /// The call as it goes to another member: with the deadline, the trace and whatever else that one has to know.
+    pub(super) fn addressed(
+        &self,
+        head: &Parts,
+        body: Body,
+        to: &Connection,
+    ) -> Result<Request<Body>, String> {
+        let uri: Uri = format!("{}{}", to.origin(), head.uri.path())
+            .parse()
+            .map_err(|_| "the path of a call is no part of a URI".to_owned())?;
+        let mut request = Request::new(body);
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = uri;
+        *request.version_mut() = Version::HTTP_2;
+        let mut headers = passed_on(head);
+        self.say(&mut headers, head);
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+
+    /// Says what another member has to know of a call that it carries out.
+    fn say(&self, headers: &mut HeaderMap, head: &Parts) {
+        answers::mark(headers, self.peers.cluster_id);
+        if head.uri.path() == KEEP_ALIVE {
+            answers::mark_one_round(headers);
+        }
+        caller::say(headers, &head.extensions);
+        trace::pass_on(headers);
+    }
+}
+
+/// Whether a call with a small answer can go with others: one that is not large itself, of a client of this server that has
+/// said nothing which the other end would need.
+fn goes_together(head: &Parts, body: &Bytes) -> bool {
+    let is_small = body.len() <= packed::BODY_BYTES_MAX;
+    let says_nothing = !head.headers.contains_key("grpc-encoding") && !caller::is_others(&head.extensions);
+    is_small && says_nothing
+}
+
+/// Whether an answer is not kept for its client. Another server makes it however many the client has not taken, and nobody here knew
+/// before how large it would be.
+fn is_too_much(answer: &Response<Body>, asked: &Parts) -> bool {
+    let bytes = usize::try_from(answer.size_hint().lower()).unwrap_or(usize::MAX);
+    Turns::is_large(bytes)
+        && asked.extensions.get::<Arc<Caller>>().is_some_and(|caller| caller.loses_answer())
+}
+
+/// Of the headers of a call, those that go on to another member.
+fn passed_on(head: &Parts) -> HeaderMap {
+    if caller::is_others(&head.extensions) {
+        let mut headers = head.headers.clone();
+        OF_A_CONNECTION.iter().for_each(|name| drop(headers.remove(name)));
+        return headers;
+    }
+    let said = SAID_BY_CLIENT.into_iter().filter_map(|name| {
+        let value = head.headers.get(name).filter(|value| value.len() <= SAID_BYTES_MAX)?;
+        Some((HeaderName::from_static(name), value.clone()))
+    });
+    said.collect()
+}
+
+pub(super) fn without_connection(mut response: Response<Body>) -> Response<Body> {
+    OF_A_CONNECTION.iter().for_each(|name| drop(response.headers_mut().remove(name)));
+    response
+}
+
+/// The time that a client gives a call, of gRPC's header for it.
+fn time_limit(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    // At most eight digits, by gRPC's own rule.
+    let number = number.parse::<u32>().ok().filter(|_| number.len() <= 8)?;
+    match unit {
+        "H" => Some(Duration::from_secs(u64::from(number) * 3600)),
+        "M" => Some(Duration::from_secs(u64::from(number) * 60)),
+        "S" => Some(Duration::from_secs(u64::from(number))),
+        "m" => Some(Duration::from_millis(u64::from(number))),
+        "u" => Some(Duration::from_micros(u64::from(number))),
+        "n" => Some(Duration::from_nanos(u64::from(number))),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_that_a_client_gives_is_read_as_grpc_writes_it() {
+        let read = |text: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert("grpc-timeout", text.parse().unwrap());
+            time_limit(&headers)
+        };
+        assert_eq!(read("2S"), Some(Duration::from_secs(2)));
+        assert_eq!(read("1500m"), Some(Duration::from_millis(1500)));
+        assert_eq!(read("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
+        assert_eq!(
+            (read("7M"), read("3u"), read("4n")),
+            (Some(Duration::from_secs(420)), Some(Duration::from_micros(3)), Some(Duration::from_nanos(4)),)
+        );
+        for wrong in ["", "S", "1", "-1S", "123456789S", "1x"] {
+            assert_eq!(read(wrong), None, "{wrong:?}");
+        }
+        assert_eq!(time_limit(&HeaderMap::new()), None);
+    }
+
+    #[test]
+    fn what_a_client_says_beyond_its_call_stays_here() {
+        let request = Request::builder()
+            .header("content-type", "application/grpc")
+            .header("grpc-timeout", "2S")
+            .header("grpc-timeout", "3S")
+            .header("traceparent", "0".repeat(SAID_BYTES_MAX + 1))
+            .header("orlop-passed-on", "1")
+            .header("x", "~".repeat(60_000));
+        let (mut head, ()) = request.body(()).unwrap().into_parts();
+        let said = passed_on(&head);
+        assert_eq!((said.len(), said["grpc-timeout"].as_bytes()), (2, &b"2S"[..]));
+        // What another server says is all meant for whom it goes on to.
+        head.extensions.insert(caller::OnBehalf::Unknown);
+        assert!(passed_on(&head).contains_key("orlop-passed-on"));
+    }
+}
