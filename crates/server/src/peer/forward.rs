@@ -1,7 +1,8 @@
 //! Calls that are carried out by whoever leads, or owns their keys.
 //!
 //! A call that may have reached the leader is never sent again (`docs/protocol.md`, R27): it is answered as one whose
-//! outcome is unknown. One that certainly did not reach it, or that it did not look at, waits for the next leader.
+//! outcome is unknown. One that certainly did not reach it, or that it did not look at, waits for the next leader. Only
+//! [keep-alives](renewals) may be sent twice.
 
 mod keyed;
 mod onward;

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base::before;
+use base::{Cancelled, before, in_own_task};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use model::{LeaseId, LeaseTtl};
 use partition::SystemFailure;
@@ -73,14 +73,12 @@ impl LeaseService {
 
 /// Answers the first ones of the requests that are `waiting`, at least one. An error is the very first one's.
 async fn keep_alive(
-    backend: &Backend,
+    backend: &Arc<Backend>,
     extensions: &Extensions,
     waiting: &[Result<LeaseKeepAliveRequest, Status>],
 ) -> Result<Vec<LeaseKeepAliveResponse>, Status> {
     let asked = until_error(waiting.iter().map(|request| Ok(LeaseId(request.clone()?.id))))?;
-    if let Some(peers) = &backend.peers
-        && let Some(renewed) = backend.sender(peers).renew(extensions, &asked).await?
-    {
+    if let Some(renewed) = renew_at_leader(backend, extensions, &asked).await? {
         return Ok(renewed);
     }
     // Asked each time: what a client may do can change while its stream lives.
@@ -96,6 +94,20 @@ async fn keep_alive(
         .zip(ttls)
         .map(|(LeaseId(id), ttl)| LeaseKeepAliveResponse { header, id, ttl })
         .collect())
+}
+
+/// `None` where this server leads. It goes on when the client stops taking answers: it stands in line for room that others need.
+async fn renew_at_leader(
+    backend: &Arc<Backend>,
+    extensions: &Extensions,
+    leases: &[LeaseId],
+) -> Result<Option<Vec<LeaseKeepAliveResponse>>, Status> {
+    let Some(peers) = backend.peers.clone().filter(|peers| !peers.standing.leads_here()) else {
+        return Ok(None);
+    };
+    let (backend, extensions, leases) = (backend.clone(), extensions.clone(), leases.to_vec());
+    let renewing = async move { backend.sender(&peers).renew(extensions, &leases).await };
+    in_own_task(renewing).await.map_err(|Cancelled| EtcdError::Stopped)?
 }
 
 /// Those before the first error; that error where there are none.

@@ -35,13 +35,10 @@ impl Sender<'_> {
     /// `KeepAliveOnce` would give up.
     pub(crate) async fn renew(
         &self,
-        client: &Extensions,
+        client: Extensions,
         leases: &[LeaseId],
     ) -> Result<Option<Renewed>, Status> {
         let standing = &self.peers.standing;
-        if standing.leads_here() {
-            return Ok(None);
-        }
         let ((head, body), begun) = (call_of(client, leases)?, self.clock.now());
         let (late, mut tried) = (begun + self.request_timeout, None);
         // One that is new is tried at once, also when the one before has taken longer than the wait.
@@ -75,7 +72,7 @@ impl Sender<'_> {
 }
 
 /// A stream of keep-alives that ends behind these.
-fn call_of(client: &Extensions, leases: &[LeaseId]) -> Result<(Parts, Bytes), Status> {
+fn call_of(client: Extensions, leases: &[LeaseId]) -> Result<(Parts, Bytes), Status> {
     let mut body = BytesMut::new();
     for &LeaseId(id) in leases {
         body.extend_from_slice(&framed(&LeaseKeepAliveRequest { id })?);
@@ -83,7 +80,7 @@ fn call_of(client: &Extensions, leases: &[LeaseId]) -> Result<(Parts, Bytes), St
     let request =
         Request::post(KEEP_ALIVE).header("content-type", "application/grpc").header("te", "trailers");
     let (mut head, ()) = request.body(()).expect("path and headers are constants").into_parts();
-    head.extensions = client.clone();
+    head.extensions = client;
     Ok((head, body.freeze()))
 }
 
