@@ -1,6 +1,7 @@
 //! Leases that are kept alive through a server that does not lead.
 
 use clients::Renewals;
+use proto::etcdserverpb::LeaseKeepAliveResponse;
 
 use super::*;
 
@@ -9,6 +10,20 @@ const FORWARDED: &str = "orlop_forwarded_calls_total{outcome=\"answered\"}";
 
 async fn grant(channel: &Channel, id: i64) {
     LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl: 600, id }).await.unwrap();
+}
+
+/// As etcd's `KeepAliveOnce`, which gives up at any of etcd's own errors, and tries again at other ones that are `Unavailable`.
+async fn renew_once(channel: &Channel) -> LeaseKeepAliveResponse {
+    loop {
+        match Renewals::open(channel).await.renew(7).await {
+            Ok(renewed) => return renewed,
+            Err(refused) => assert_eq!(
+                (refused.code(), refused.message()),
+                (Code::Unavailable, "this server reaches no leader: ask another one")
+            ),
+        }
+        pause().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,9 +54,8 @@ async fn a_renewal_that_waits_at_a_leader_goes_to_the_next_one_as_soon_as_that_l
     between.ready().await;
     let channel = between.connect().await;
     grant(&channel, 7).await;
-    let mut renewals = Renewals::open(&channel).await;
     first.program.signal(Signal::STOP);
-    let renewed = renewals.renew(7).await.unwrap();
+    let renewed = renew_once(&channel).await;
     assert_eq!((renewed.ttl, renewed.header.unwrap().member_id), (600, next.status().await.leader));
     assert_eq!(between.metric("orlop_forwarded_calls_total{outcome=\"undetermined\"}"), Some(0));
 }
@@ -66,7 +80,6 @@ async fn clients_that_take_no_answers_to_their_keep_alives_hold_up_nobody_else()
     assert_eq!(other.metric("orlop_forwarded_calls_total{outcome=\"undetermined\"}"), Some(0));
 }
 
-/// etcd's `KeepAliveOnce` gives up at any of etcd's own errors, and tries again at other ones that are `Unavailable`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewal_whose_answer_is_lost_between_servers_is_not_given_up() {
     let cluster = Cluster::start();
@@ -76,20 +89,14 @@ async fn a_renewal_whose_answer_is_lost_between_servers_is_not_given_up() {
     let channel = other.connect().await;
     grant(&channel, 7).await;
     // The calls that go together have their stream from then on, without which none would arrive.
-    let mut renewals = Renewals::open(&channel).await;
-    renewals.renew(7).await.unwrap();
+    renew_once(&channel).await;
     network.lose_answers();
     let breaks = async {
         leader.until(RENEWED, |renewed| renewed > 1).await;
         network.heal(1);
     };
-    let (mut renewed, ()) = tokio::join!(renewals.renew(7), breaks);
-    while let Err(refused) = renewed {
-        let retried = (Code::Unavailable, "this server reaches no leader: ask another one");
-        assert_eq!((refused.code(), refused.message()), retried);
-        renewed = Renewals::open(&channel).await.renew(7).await;
-    }
-    assert_eq!(renewed.unwrap().ttl, 600);
+    let (renewed, ()) = tokio::join!(renew_once(&channel), breaks);
+    assert_eq!(renewed.ttl, 600);
 }
 
 #[tokio::test(flavor = "multi_thread")]

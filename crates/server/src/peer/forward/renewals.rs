@@ -40,17 +40,20 @@ impl Sender<'_> {
     ) -> Result<Option<Renewed>, Status> {
         let standing = &self.peers.standing;
         let ((head, body), begun) = (call_of(client, leases)?, self.clock.now());
-        let (late, mut tried) = (begun + self.request_timeout, None);
-        // One that is new is tried at once, also when the one before has taken longer than the wait.
+        let (late, mut waits_until, mut tried) =
+            (begun + self.request_timeout, begun + RENEWAL_WAIT_MAX, None);
         while self.clock.now() < late
-            && let Some(route) = before(self.clock, begun + RENEWAL_WAIT_MAX, standing.route(tried)).await
+            && let Some(route) = before(self.clock, waits_until, standing.route(tried)).await
         {
             let connection = match route {
                 Route::Here => return Ok(None),
                 Route::There(connection) => connection,
                 Route::Nowhere => break,
             };
-            tried = Some(connection.id);
+            // One that is new may be about to lead, however long the one before has taken.
+            if tried.replace(connection.id) != Some(connection.id) {
+                waits_until = self.clock.now() + RENEWAL_WAIT_MAX;
+            }
             let sent = tokio::select! {
                 biased;
                 sent = self.send(&head, &body, true, (&connection, late)) => sent,
