@@ -68,6 +68,8 @@ pub(crate) struct Client {
     probes: AtomicUsize,
     /// Bytes of requests, answers and watchers that are in memory for it.
     bytes: AtomicUsize,
+    /// Of these, those of its watchers, which stay for as long as it likes.
+    watcher_bytes: AtomicUsize,
     /// Calls that were refused.
     refused: AtomicUsize,
     /// Messages that were taken since one last found room.
@@ -139,6 +141,7 @@ impl Clients {
                 calls: AtomicUsize::new(0),
                 probes: AtomicUsize::new(0),
                 bytes: AtomicUsize::new(0),
+                watcher_bytes: AtomicUsize::new(0),
                 refused: AtomicUsize::new(0),
                 spared: AtomicUsize::new(0),
                 lost: AtomicUsize::new(0),

@@ -119,7 +119,8 @@ impl Caller {
         }
     }
 
-    /// Waits for the turn of a further piece of a range, and for half of the client's room to be free, however long that takes.
+    /// Waits for the turn of a further piece of a range, and for half of the room to be free that the client's watchers leave, however long
+    /// that takes.
     ///
     /// The other half is for its writes, gets and watches. kube-apiserver leaves a stream unread when its own client stalls, and when
     /// an object cannot be decoded: any number of these may hold a piece.
@@ -128,7 +129,8 @@ impl Caller {
         loop {
             // With the turn in hand: else all streams would find the same room. Nobody keeps it from pages while there is none.
             let turn = client.turns.list(true).await;
-            if client.has_room(client.limits.bytes_per_client_max / 2) {
+            let watched = client.watcher_bytes.load(Ordering::Relaxed);
+            if client.has_room(client.limits.bytes_per_client_max.saturating_sub(watched) / 2) {
                 return turn;
             }
             drop(turn);

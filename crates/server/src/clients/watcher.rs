@@ -18,6 +18,7 @@ impl Caller {
         let others = self.watchers.fetch_add(1, Ordering::Relaxed);
         let watcher = Watcher { caller: self.clone(), bytes: WATCHER_BYTES + range_bytes };
         self.client().bytes.fetch_add(watcher.bytes, Ordering::Relaxed);
+        self.client().watcher_bytes.fetch_add(watcher.bytes, Ordering::Relaxed);
         if others >= WATCHERS_MAX {
             return Err(format!("a connection may have at most {WATCHERS_MAX} watchers: open another"));
         }
@@ -31,6 +32,7 @@ impl Caller {
 impl Drop for Watcher {
     fn drop(&mut self) {
         self.caller.client().bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.caller.client().watcher_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         self.caller.watchers.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -246,6 +246,9 @@ async fn streams_take_turns_for_their_pieces_and_leave_half_of_their_clients_roo
     assert!(!goes_on(&mut stream).await);
     drop(pages);
     assert!(goes_on(&mut stream).await);
+    let _watcher = caller.begin_watcher(limits.bytes_per_client_max / 4 * 3).unwrap();
+    let mut next = under_way_for(&server, caller.clone()).await;
+    assert!(goes_on(&mut next).await, "no waiting gives back what watchers take");
 }
 
 #[tokio::test]
