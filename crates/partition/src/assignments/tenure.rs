@@ -113,7 +113,7 @@ impl Assigned {
         let has_left_nothing = end == End::Released && open.numbers.is_empty();
         let stops = office.opening.world.supervisor.shutdown().has_begun();
         // An owner that was silent hears that it has lost all when its line ends, and taking back may last for days. But with the line
-        // a leader that stops keeps the lead, which it needs to find what was left.
+        // a leader that stops keeps the lead, and finds what was left. Where it begins to stop only later, the next leader does.
         let _line = (stops && !has_left_nothing).then_some(self);
         // The next leader takes all over together.
         if stops && has_left_nothing && !shared_log.leave_until(wanted, &office.term_ended).await {
