@@ -7,14 +7,13 @@ use proto::peer::peer_client::PeerClient;
 use proto::peer::{AdmitRequest, FollowRequest};
 use tonic::transport::Endpoint;
 
-use crate::clients::{connect, get, http, long_pause, pause, put, wanting_a_leader};
+use crate::clients::{get, http, long_pause, pause, put, wanting_a_leader};
 use crate::cluster::Cluster;
 use crate::members::{Member, PATIENT, members_with};
 use crate::proxy::start_behind_proxy_with;
 
 /// Two partitions, with the keys `a` and `b`.
 const FLAGS: [&str; 2] = ["--initial-partition-splits=b", PATIENT];
-const LIMIT: &str = "orlop_leader_write_limit_bytes_per_second";
 
 /// A key of the leader, which is called `a`, and one of the other server, once that owns a partition.
 async fn keys_of_both(leader: &Member) -> [&'static str; 2] {
@@ -29,8 +28,11 @@ async fn keys_of_both(leader: &Member) -> [&'static str; 2] {
     }
 }
 
-/// Writes to these keys for ever, beside three followers that take one batch of two, however fast the machine is.
-async fn outrun_followers(leader: &Member, keys: [&str; 2]) {
+#[tokio::test(flavor = "multi_thread")]
+async fn the_batches_of_leader_and_owner_wait_when_most_followers_are_behind() {
+    let cluster = Cluster::start();
+    let [leader, owner] = members_with(&cluster, ["a", "b"], &FLAGS).await;
+    let keys = keys_of_both(&leader).await;
     let cluster_id = leader.status().await.header.unwrap().cluster_id;
     let narrow = Endpoint::from_shared(format!("http://{}", leader.peer))
         .unwrap()
@@ -43,66 +45,34 @@ async fn outrun_followers(leader: &Member, keys: [&str; 2]) {
         );
     }
     let (channel, value) = (leader.connect().await, "v".repeat(600_000));
-    loop {
-        let (one, other) = tokio::join!(put(&channel, keys[0], &value), put(&channel, keys[1], &value));
-        one.and(other).unwrap();
-        for follower in &mut followers {
-            follower.message().await.unwrap();
-            pause().await;
+    // They take one batch of two, however fast the machine is.
+    let writes = async {
+        loop {
+            let (one, other) = tokio::join!(put(&channel, keys[0], &value), put(&channel, keys[1], &value));
+            one.and(other).unwrap();
+            for follower in &mut followers {
+                follower.message().await.unwrap();
+                pause().await;
+            }
         }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_batches_of_leader_and_owner_wait_when_most_followers_are_behind() {
-    let cluster = Cluster::start();
-    let [leader, owner] = members_with(&cluster, ["a", "b"], &FLAGS).await;
-    let keys = keys_of_both(&leader).await;
+    };
     let waits = async {
-        leader.until(LIMIT, |limit| limit > 0).await;
+        leader.until("orlop_leader_write_limit_bytes_per_second", |limit| limit > 0).await;
         // With one partition each, they wait for no turn.
         for member in [&leader, &owner] {
             member.until("orlop_batches_waiting", |batches| batches == 1).await;
         }
     };
     tokio::select! {
-        () = outrun_followers(&leader, keys) => {}
+        () = writes => {}
         () = waits => {}
     }
-    let cluster_id = leader.status().await.header.unwrap().cluster_id;
-    let mut peer = PeerClient::new(connect(&leader.peer).await);
+    drop(followers);
     // More than is admitted while the limit lasts.
     for bytes in [u32::MAX; 4] {
         peer.admit(AdmitRequest { cluster_id, kind: 3, bytes }).await.unwrap();
     }
-    assert_eq!(leader.metric(LIMIT), Some(0));
-}
-
-/// Nobody writes a partition while its new owner waits for what came before.
-#[tokio::test(flavor = "multi_thread")]
-async fn no_partition_is_given_away_while_most_followers_are_behind() {
-    let cluster = Cluster::start();
-    let [leader] = members_with(&cluster, ["a"], &FLAGS).await;
-    let joins = async {
-        leader.until(LIMIT, |limit| limit > 0).await;
-        let other = Member::start_with(&cluster, "b", &FLAGS);
-        other.ready().await;
-        // Of several looks for what to move.
-        for _ in 0..20 {
-            let owned = other.metric("orlop_partitions_owned");
-            if leader.metric(LIMIT) == Some(0) {
-                break;
-            }
-            assert_eq!(owned, Some(0));
-            long_pause().await;
-        }
-        other
-    };
-    let other = tokio::select! {
-        () = outrun_followers(&leader, ["a", "b"]) => unreachable!("it has no end"),
-        other = joins => other,
-    };
-    other.until("orlop_partitions_owned", |owned| owned == 1).await;
+    assert_eq!(leader.metric("orlop_leader_write_limit_bytes_per_second"), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,7 +97,7 @@ async fn a_server_with_a_slow_link_gives_up_its_partitions_and_watchers_until_it
     assert!(slow.metric("orlop_replica_lag_seconds") > Some(10));
     assert!(http(&slow.address, "/readyz").1.contains("s behind it"));
     assert_eq!(slow.metric("orlop_partitions_owned"), Some(0));
-    assert_eq!(leader.metric(LIMIT), Some(0));
+    assert_eq!(leader.metric("orlop_leader_write_limit_bytes_per_second"), Some(0));
 
     network.set_slow(false);
     slow.until("etcd_server_has_leader", |has| has == 1).await;

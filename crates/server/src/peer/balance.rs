@@ -128,9 +128,9 @@ impl Balance {
                 () = self.clock.sleep(LOOK_EVERY) => {
                     let (keys, now) = (&self.store.keys, self.clock.now());
                     rates.observe(now, (0..keys.partition_count()).map(|place| keys.load_of(place).changes));
-                    // A new owner waits until it sees all that came before, and would count as having failed. Under a limit most are behind.
+                    // A new owner waits until it sees all that came before, and would count as having failed.
                     let is_held_up = keys.published() < std::mem::replace(&mut told, keys.revision())
-                        || self.peers.throttle.limit().is_some();
+                        || self.peers.throttle.is_recovering();
                     if now >= split_after {
                         split_after = now + self.split_one(&mut rates);
                     }

@@ -71,6 +71,11 @@ impl Throttle {
         self.with_bucket(|bucket, now| bucket.rate(now))
     }
 
+    /// Whether most followers were behind a moment ago, and may be so still.
+    pub(super) fn is_recovering(&self) -> bool {
+        self.with_bucket(|bucket, now| bucket.is_recovering(now)) == Some(true)
+    }
+
     /// Completes when a batch may be written. Those of one kind go in the order of asking. Cancel-safe.
     pub(super) async fn admit(&self, kind: BatchKind, bytes: u32) {
         let admitted = async {

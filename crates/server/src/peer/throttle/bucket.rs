@@ -42,6 +42,11 @@ impl Bucket {
         }
     }
 
+    /// Whether the limit is still below what was measured: the time that the followers are given to catch up.
+    pub(super) fn is_recovering(&self, now: Duration) -> bool {
+        now < self.measured_at + RECOVERY_TIME
+    }
+
     pub(super) fn is_over(&self, now: Duration) -> bool {
         now >= self.measured_at + THROTTLED_TIME_MAX
     }
@@ -116,6 +121,16 @@ mod tests {
         let rates = [Duration::ZERO, RECOVERY_TIME, THROTTLED_TIME_MAX].map(|now| bucket.rate(now));
         assert_eq!(rates, [RATE / 2, RATE, 29 * RATE / 2]);
         assert_eq!(Bucket::new(0, Duration::ZERO).rate(RECOVERY_TIME), MEASURED_RATE_MIN);
+    }
+
+    /// Under lasting overload the limit never ends, and partitions have to be moved all the same.
+    #[test]
+    fn followers_count_as_behind_while_the_limit_is_below_what_they_were_sent() {
+        let mut bucket = Bucket::new(RATE, Duration::ZERO);
+        assert_eq!([Duration::ZERO, RECOVERY_TIME].map(|now| bucket.is_recovering(now)), [true, false]);
+        assert!(!bucket.is_over(RECOVERY_TIME));
+        bucket.catching_up(RATE, RECOVERY_TIME / 2);
+        assert!(bucket.is_recovering(RECOVERY_TIME));
     }
 
     #[test]
