@@ -1,3 +1,4 @@
+mod look_ups;
 mod progress;
 
 use std::collections::BTreeSet;
@@ -8,7 +9,7 @@ use std::vec;
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use foldhash::HashMap;
-use model::{ChangeKind, Event, Revision};
+use model::{Event, Revision};
 use thiserror::Error;
 
 use crate::groups::Place;
@@ -16,15 +17,12 @@ use crate::history::{History, HistoryError, HistoryPage};
 use crate::hub::{Hub, Joining, Member, Signal};
 use crate::queue::Queue;
 use crate::watcher::{Request, WatchId};
+use look_ups::ReplacedSize;
 use progress::Barrier;
 
 /// A response ends at the first revision that brings its events, with what they replaced, to this many bytes: large
 /// enough that a client that catches up is not slowed down by headers, small enough that many streams fit in memory.
 const UPDATE_BYTES_MAX: usize = 1 << 20;
-/// What so many events replaced is looked up at a time: one after the other, each may take a call to the engine.
-const LOOKED_UP_AT_ONCE_MAX: usize = 128;
-/// A put is taken to replace about its own size. A deletion does not tell.
-const DELETED_BYTES_GUESS: usize = 32 << 10;
 
 /// An answer of history on its way.
 type Pending<T> = Pin<Box<dyn Future<Output = Result<T, HistoryError>> + Send>>;
@@ -57,6 +55,7 @@ pub struct Session {
     reading: Option<Reading>,
     /// What is being put together; it survives when the future of `next` is dropped.
     staged: Option<Staged>,
+    replaced: ReplacedSize,
     /// Whose turn it was last, of those who keep up and those who read history.
     history_had_turn: bool,
 }
@@ -106,11 +105,12 @@ impl Staged {
         &mut self,
         history: &Arc<dyn History>,
         first: &Arc<Event>,
+        expected: ReplacedSize,
     ) -> Result<Option<Bytes>, HistoryError> {
         let pending = self.previous.get_or_insert_with(|| {
             let mut together = Vec::new();
             if self.looked_up == 0 {
-                let next = looked_up_together(self.events.as_slice());
+                let next = expected.looked_up_together(self.events.as_slice());
                 self.looked_up = next.len();
                 together.extend_from_slice(if next.len() > 1 { next } else { &[] });
             }
@@ -138,20 +138,6 @@ impl Staged {
         self.bytes += event.key_value.len() + previous.as_ref().map_or(0, Bytes::len);
         self.whole.push((event, previous));
     }
-}
-
-/// The first of these events, as many as one update may take.
-fn looked_up_together(events: &[Arc<Event>]) -> &[Arc<Event>] {
-    let mut bytes = 0;
-    let fit = events.iter().take(LOOKED_UP_AT_ONCE_MAX).take_while(|event| {
-        let fits = bytes < UPDATE_BYTES_MAX;
-        bytes += match event.change.kind {
-            ChangeKind::Delete => DELETED_BYTES_GUESS,
-            ChangeKind::Put(_) => event.key_value.len(),
-        };
-        fits
-    });
-    events.get(..fit.count()).unwrap_or_default()
 }
 
 /// A part of history on its way.
@@ -239,6 +225,7 @@ impl Session {
             due_had_turn: false,
             reading: None,
             staged: None,
+            replaced: ReplacedSize::default(),
             history_had_turn: false,
         }
     }
@@ -391,7 +378,7 @@ impl Session {
             let at_hand = if wants_previous { event.previous() } else { None };
             let is_missing = wants_previous && at_hand.is_none() && !change.previous.is_none();
             let previous = match is_missing {
-                true => match staged.previous(&self.history, &event.clone()).await {
+                true => match staged.previous(&self.history, &event.clone(), self.replaced).await {
                     Ok(previous) => previous,
                     Err(HistoryError::Compacted(_)) if is_planted(PlantedBug::PreviousLeftOut) => None,
                     Err(HistoryError::Compacted(compacted)) => {
@@ -401,6 +388,9 @@ impl Session {
                 },
                 false => at_hand,
             };
+            if let Some(previous) = &previous {
+                self.replaced.seen(previous.len());
+            }
             staged.complete_first(previous);
         }
         staged.bytes = 0;

@@ -284,13 +284,30 @@ fn what_many_events_replaced_is_looked_up_together() {
     store.commit(&[txn]);
     let Some(Update::Events { events, .. }) = poll(&mut session) else { panic!("there are events") };
     assert_eq!(events.iter().filter(|(_, previous)| previous.is_some()).count(), 130);
-    assert_eq!(std::mem::take(&mut *store.past.looked_up_together.lock()), [128, 2]);
+    assert_eq!(std::mem::take(&mut *store.past.looked_up_together.lock()), [8, 122]);
     store.put("a1");
     assert_eq!(line(poll(&mut session)), "0 [put a1@4<3] 4");
     assert_eq!(store.past.looked_up_together.lock().len(), 0, "one alone is only asked for");
     store.commit(&[keys.iter().map(|key| (key.as_str(), true)).collect()]);
     assert!(poll(&mut session).is_some());
     assert_eq!(*store.past.looked_up_together.lock(), [32, 32, 32, 32, 2], "what was deleted may be large");
+}
+
+/// The store keeps 16 MiB of them, and TiKV has 2 s to send them.
+#[test]
+fn large_values_that_were_replaced_are_looked_up_few_at_a_time() {
+    for are_deleted in [false, true] {
+        let mut store = Store::new();
+        let keys: Vec<String> = (0..20).map(|number| format!("a{number}")).collect();
+        let txn = |delete| [keys.iter().map(|key| (key.as_str(), delete)).collect()];
+        store.commit(&txn(false));
+        let mut session = store.session();
+        session.watch(request("a", "b", None)).unwrap();
+        store.past.previous_bytes.store(UPDATE_BYTES_MAX / 4, Ordering::Relaxed);
+        store.commit(&txn(are_deleted));
+        assert!(poll(&mut session).is_some());
+        assert_eq!(*store.past.looked_up_together.lock(), [8, 4, 4, 4]);
+    }
 }
 
 #[test]
