@@ -809,3 +809,31 @@ async fn a_leader_that_is_told_to_owns_everything() {
     }
     owns(&[&leader, &other], &[6, 0]).await;
 }
+
+/// etcd's `ordering.NewKV` fails else, and `endpoints.Manager` does not list what it has just added.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_serializable_read_shows_what_was_written_through_the_same_server() {
+    let cluster = Cluster::start();
+    let members = spread_for_long(&cluster).await;
+    let channel = &members[1].connect().await;
+    // Side by side: what is answered is then often not published yet. A large call goes to its owner by itself.
+    let write_and_read = async |key: &'static str| {
+        for value in ["small".to_owned(), "large".repeat(20_000)].iter().cycle().take(40) {
+            let (written, asked_at) = (put(channel, key, value).await.unwrap(), SystemClock.now());
+            let read = RangeRequest { key: key.into(), serializable: true, ..RangeRequest::default() };
+            let read = KvClient::new(channel.clone()).range(read).await.unwrap().into_inner();
+            let has_waited_in_vain = (SystemClock.now() - asked_at).as_secs() >= 1;
+            if has_waited_in_vain {
+                // The machine has stood still, and the others may not wait at all.
+                return Err(());
+            }
+            if read.kvs.first().map(|found| found.mod_revision) != Some(written) {
+                return Ok(Some((key, written)));
+            }
+        }
+        Ok(None)
+    };
+    if let Ok(missed) = try_join_all(KEYS.map(write_and_read)).await {
+        assert_eq!(missed, [None; 6]);
+    }
+}

@@ -1,4 +1,5 @@
 mod answer;
+mod answered;
 mod leases;
 
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use crate::splitting::{SplitFailure, Splitting};
 use crate::state::{Follower, PartitionLoad, Shared};
 use crate::traced::Traced;
 pub use answer::{ANSWER_BYTES_MAX, CarriedOut};
+use answered::Answered;
 
 /// The transactions that wait for the sequencer together hold at most this many bytes; who comes later waits to
 /// wait, so that a flood of large writes cannot fill the memory.
@@ -63,6 +65,7 @@ pub struct UserKeys {
     clock: Arc<dyn Clock>,
     owned: Arc<Owned>,
     assignments: Assignments,
+    answered: Arc<Answered>,
 }
 
 /// Room for all transactions that may be under way.
@@ -82,7 +85,8 @@ impl UserKeys {
         (owned, assignments): (Arc<Owned>, Assignments),
         (leadership, role, clock): (Leadership, Arc<Role>, Arc<dyn Clock>),
     ) -> UserKeys {
-        UserKeys { shared, commands, room: room(), rooms, leadership, role, clock, owned, assignments }
+        let (room, answered) = (room(), Arc::default());
+        UserKeys { shared, commands, room, rooms, leadership, role, clock, owned, assignments, answered }
     }
 
     pub(crate) fn room(&self) -> Arc<Semaphore> {
@@ -234,6 +238,7 @@ impl UserKeys {
         let command = |reply| Command::Txn(txn, Reply { partitions, ..reply });
         let mut evaluated = self.ask(&commands, weight_bytes, command).await?;
         evaluated.branch.select();
+        self.answers_with(evaluated.revision);
         Ok(CarriedOut { keys: self, evaluated, pin })
     }
 
@@ -245,9 +250,11 @@ impl UserKeys {
     }
 
     /// A view of the state that this process knows: exact, but another process may have gone on. Only what is not known
-    /// here yet is asked of the leader, who has to be sure that it still is.
+    /// here yet is asked of the leader, who has to be sure that it still is. What this process [has answered](UserKeys::answers_with) is
+    /// waited for, a second at most.
     pub async fn serializable_view(&self, at: ReadRevision) -> Result<View, ReadFailure> {
         if at == ReadRevision::Latest {
+            self.show_answered().await;
             self.reached(Revision::MAX).await?;
         }
         match self.open(at).await {

@@ -202,6 +202,27 @@ async fn a_read_at_a_follower_waits_for_what_was_acknowledged_before() {
 }
 
 #[tokio::test]
+async fn a_serializable_read_waits_for_what_its_server_has_answered_but_only_one_waits_in_vain() {
+    let (owner, clock) = (Machine::start(retentive()).await, Arc::<ManualClock>::default());
+    let (follower, _candidate) = owner.follower_by(clock.clone(), 2).await;
+    let (keys, wire) = (&follower.store.keys, Wire::from(&owner));
+    let read = || Box::pin(async { keys.serializable_view(ReadRevision::Latest).await.unwrap().revision() });
+    let written = owner.put("a", "1").await;
+    keys.answers_with(written);
+    let mut reading = read();
+    assert!(futures_util::poll!(&mut reading).is_pending());
+    arrive(&follower.store.replica(), &wire).await;
+    assert_eq!(reading.await, written);
+
+    keys.answers_with(owner.put("a", "2").await);
+    let mut reading = read();
+    assert!(futures_util::poll!(&mut reading).is_pending());
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(reading.await, written);
+    assert_eq!(futures_util::poll!(read()), std::task::Poll::Ready(written));
+}
+
+#[tokio::test]
 async fn a_revision_that_a_follower_does_not_know_is_in_the_future_if_the_leader_says_so() {
     let owner = Machine::start(retentive()).await;
     let (follower, _candidate) = owner.follower(2).await;

@@ -7,7 +7,7 @@ const FORWARDED: [&str; 15] = [
     TXN,
     COMPACT,
     "/etcdserverpb.Lease/LeaseGrant",
-    "/etcdserverpb.Lease/LeaseRevoke",
+    REVOKE,
     TIME_TO_LIVE,
     LEASES,
     KEEP_ALIVE,
@@ -22,6 +22,8 @@ const FORWARDED: [&str; 15] = [
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+/// Deletes the keys of a lease.
+pub(crate) const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 /// May list all keys of a lease.
 pub(crate) const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 /// Lists all leases.

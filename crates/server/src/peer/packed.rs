@@ -8,6 +8,7 @@ mod exchange;
 mod sending;
 pub(super) mod serving;
 
+pub(super) use exchange::response_of;
 pub(crate) use sending::Packing;
 pub(super) use sending::{Queue, open};
 pub(crate) use serving::ForMembers;

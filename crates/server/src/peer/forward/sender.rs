@@ -11,6 +11,9 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method, Request, Response, Uri, Version, header};
 use http_body::Body as _;
 use http_body_util::BodyExt;
+use model::Revision;
+use prost::Message;
+use proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 use tonic::body::Body;
 use tracing::{Instrument, debug, warn};
@@ -18,8 +21,8 @@ use tracing::{Instrument, debug, warn};
 use super::{Taken, whole};
 use crate::clients::{Caller, Turns};
 use crate::error::EtcdError;
-use crate::grpc::message::whole_answer;
-use crate::grpc::paths::{COMPACT, KEEP_ALIVE, MOVE, may_bring_much};
+use crate::grpc::message::{message_of, whole_answer};
+use crate::grpc::paths::{COMPACT, KEEP_ALIVE, MOVE, REVOKE, is_keyed, may_bring_much};
 use crate::peer::{Connection, Peers, answers, caller, packed};
 use crate::trace;
 
@@ -31,6 +34,13 @@ const OF_A_CONNECTION: [HeaderName; 4] =
 const SAID_BY_CLIENT: [&str; 5] = ["content-type", "te", "grpc-encoding", "grpc-timeout", "traceparent"];
 /// None of these is longer. Headers that do not fit into a few frames would end the connection, which all clients share.
 const SAID_BYTES_MAX: usize = 100;
+
+/// What all responses of etcd's API begin with.
+#[derive(Message)]
+struct AnyResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+}
 
 /// Sends calls to other members.
 #[derive(Clone, Copy)]
@@ -131,7 +141,9 @@ impl Sender<'_> {
         if let Some(queue) = goes_together.then(|| self.peers.together(connection)).flatten() {
             let mut headers = HeaderMap::new();
             self.say(&mut headers, head);
-            return queue.send(head.uri.path(), headers, body.clone(), room).await;
+            let answer = queue.send(head.uri.path(), headers, body.clone(), room).await?;
+            self.note_revision(head, &answer.body);
+            return packed::response_of(answer).map_err(Unsent::Perhaps);
         }
         Box::pin(self.exchange_alone(head, body, connection)).await
     }
@@ -143,12 +155,23 @@ impl Sender<'_> {
         connection: &Connection,
     ) -> Result<Response<Body>, Unsent> {
         let request = self.addressed(head, whole(body), connection).map_err(Unsent::Certainly)?;
-        let (head, body) = connection.send(request).await?.into_parts();
+        let (answer, body) = connection.send(request).await?.into_parts();
         // All of it at once, however fast the client takes it: what is left on the connection holds others up there.
         let body = body.collect().await.map_err(|error| Unsent::Perhaps(error.to_string()))?;
         let trailers = body.trailers().cloned().unwrap_or_default();
-        let body = whole_answer(body.to_bytes(), trailers);
-        Ok(without_connection(Response::from_parts(head, body)))
+        let body = body.to_bytes();
+        self.note_revision(head, &body);
+        Ok(without_connection(Response::from_parts(answer, whole_answer(body, trailers))))
+    }
+
+    /// Has serializable reads here show what an answer to a change of keys tells of.
+    fn note_revision(&self, asked: &Parts, answer: &Bytes) {
+        if (is_keyed(asked.uri.path()) || asked.uri.path() == REVOKE)
+            && let Some(message) = message_of(answer.clone())
+            && let Ok(AnyResponse { header: Some(header) }) = AnyResponse::decode(message)
+        {
+            self.peers.keys.answers_with(Revision::new(header.revision.max(0)));
+        }
     }
 
     /// The call as it goes to another member: with the deadline, the trace and whatever else that one has to know.

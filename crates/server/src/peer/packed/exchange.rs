@@ -39,7 +39,7 @@ pub(super) fn refusal(number: u64, status: Status) -> wire::Answer {
 }
 
 /// The response that an answer stands for; the text says what is wrong with it.
-pub(super) fn response_of(answer: wire::Answer) -> Result<Response<Body>, String> {
+pub(in crate::peer) fn response_of(answer: wire::Answer) -> Result<Response<Body>, String> {
     let mut response = Response::new(whole_answer(answer.body, headers_from_wire(answer.trailers)?));
     *response.headers_mut() = headers_from_wire(answer.headers)?;
     Ok(response)

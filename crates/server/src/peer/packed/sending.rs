@@ -10,16 +10,15 @@ use base::{OthersFirst, Shutdown};
 use bytes::Bytes;
 use fleet::Unsent;
 use futures_util::stream::Stream;
-use http::{HeaderMap, Response};
+use http::HeaderMap;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use proto::peer as wire;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
-use tonic::body::Body;
 use tracing::debug;
 
-use super::exchange::{headers_to_wire, response_of};
+use super::exchange::headers_to_wire;
 use super::{IN_MESSAGE_MAX, MESSAGE_BYTES};
 use crate::peer::forward::Taken;
 use crate::peer::{Connection, Outgoing, remote};
@@ -89,15 +88,14 @@ impl Queue {
         headers: HeaderMap,
         body: Bytes,
         room: Taken,
-    ) -> Result<Response<Body>, Unsent> {
+    ) -> Result<wire::Answer, Unsent> {
         let (to, answered) = oneshot::channel();
         let answer = Answered { to, _room: room };
         let waiting = Waiting { path: path.to_owned(), headers, body, answer };
         self.0.send(waiting).map_err(|_| unsent())?;
         // Whoever ends the stream waits for this end of the queue.
         drop(self);
-        let answer = answered.await.map_err(|_| Unsent::Perhaps("its stream ended".to_owned()))??;
-        response_of(answer).map_err(Unsent::Perhaps)
+        answered.await.map_err(|_| Unsent::Perhaps("its stream ended".to_owned()))?
     }
 }
 
@@ -269,11 +267,11 @@ mod tests {
 
     use super::*;
     use crate::peer::forward::{Room, Share};
-    use crate::peer::packed::exchange::refusal;
+    use crate::peer::packed::exchange::{refusal, response_of};
 
     const PATH: &str = "/etcdserverpb.KV/Put";
 
-    type Sending = Pin<Box<dyn Future<Output = Result<Response<Body>, Unsent>>>>;
+    type Sending = Pin<Box<dyn Future<Output = Result<wire::Answer, Unsent>>>>;
 
     fn place_in(room: &Room) -> Taken {
         room.take(&Share::default(), 0, false).now_or_never().unwrap()
@@ -298,8 +296,8 @@ mod tests {
         message.calls.iter().map(|call| (call.number, call.body[0])).collect()
     }
 
-    fn code(response: Response<Body>) -> Code {
-        Status::from_header_map(response.headers()).unwrap().code()
+    fn code(answer: wire::Answer) -> Code {
+        Status::from_header_map(response_of(answer).unwrap().headers()).unwrap().code()
     }
 
     #[tokio::test]
