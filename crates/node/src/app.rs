@@ -1,3 +1,4 @@
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +19,6 @@ use crate::listen::{ListenError, Listening, Sockets, open_to_clients};
 use crate::name::with_name;
 use crate::running::Running;
 
-/// What is said while nobody has confirmed yet what was loaded.
-const WAITS_FOR_LEADER: &str = "no leader has confirmed yet what this server has loaded";
 /// How long to wait before the leader is asked again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// What was asked while a leader died is answered by the next one, however long the lease is. etcd gives a request as much
@@ -247,7 +246,7 @@ impl App {
                 if listening.listener.serves != Serves::Peers {
                     let shown = until_shown(&store, clock.as_ref());
                     let listeners = [&listening.listener];
-                    let waiting = while_waiting(&listeners, WAITS_FOR_LEADER, shown);
+                    let waiting = while_waiting(&listeners, WaitsForLeader(&server), shown);
                     if shutdown.or(waiting).await.is_err() {
                         return Ok(());
                     }
@@ -259,6 +258,16 @@ impl App {
         }
         let departure = self.server.departure();
         Running { supervisor: self.supervisor, engine: self.engine, departure }
+    }
+}
+
+/// What is said while nobody has confirmed yet what was loaded.
+struct WaitsForLeader<'a>(&'a Server);
+
+impl fmt::Display for WaitsForLeader<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("no leader has confirmed yet what this server has loaded")?;
+        self.0.trouble_with_leader().map_or(Ok(()), |trouble| write!(formatter, ": {trouble}"))
     }
 }
 

@@ -152,6 +152,12 @@ impl Server {
     pub fn departure(&self) -> Arc<OnceLock<Departure>> {
         self.shared.backend.peers.as_ref().map(|peers| peers.departure.clone()).unwrap_or_default()
     }
+
+    /// Why there is no connection with the leader, for people; none where there is one, or no fleet.
+    pub fn trouble_with_leader(&self) -> Option<String> {
+        let link = &self.shared.backend.peers.as_ref()?.standing.link;
+        link.connection().is_none().then(|| link.trouble())
+    }
 }
 
 /// Keeps a timer that is earlier than what requests set: tokio wakes the thread that waits for the network for each timer

@@ -1,6 +1,7 @@
 //! What a process answers that cannot serve yet, because its engine is not there.
 
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -31,15 +32,22 @@ const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
 /// The pause after a connection could not be accepted.
 const ACCEPT_RETRY_AFTER: Duration = Duration::from_millis(50);
 
+/// What is waited for; it is asked anew for each answer.
+type Why<'a> = &'a (dyn Display + Sync);
+
 /// Runs `work`, and meanwhile says on `listeners` that the process lives and is not ready: `/livez` is ok, `/readyz` and
 /// `/health` say `why`. These connections are closed when the work is done. Those of gRPC, and silent ones, wait for the server,
 /// or for the next call of this: see [`crate::Socket`].
 ///
 /// Cancel-safety: dropping it drops the work.
-pub async fn while_waiting<T>(listeners: &[&Listener], why: &str, work: impl Future<Output = T>) -> T {
+pub async fn while_waiting<T>(
+    listeners: &[&Listener],
+    why: impl Display + Sync,
+    work: impl Future<Output = T>,
+) -> T {
     tokio::pin!(work);
     // Each by itself: whoever crowds one of them keeps no probe from another.
-    let answering = join_all(listeners.iter().map(|listener| answer_on(listener, why)));
+    let answering = join_all(listeners.iter().map(|listener| answer_on(listener, &why)));
     tokio::select! {
         // What is waited for first: nobody has to be told any more when it is there.
         biased;
@@ -50,7 +58,7 @@ pub async fn while_waiting<T>(listeners: &[&Listener], why: &str, work: impl Fut
 }
 
 /// Answers whoever connects with a listener. With too many at a time the oldest goes, as on the server's own port for probes.
-async fn answer_on(listener: &Listener, why: &str) -> Infallible {
+async fn answer_on(listener: &Listener, why: Why<'_>) -> Infallible {
     let (places, mut connections) = (Observers::default(), FuturesUnordered::new());
     loop {
         tokio::select! {
@@ -75,7 +83,7 @@ async fn accept(socket: &Socket) -> (TcpStream, SocketAddr) {
     }
 }
 
-async fn answer_connection(listener: &Listener, connection: (TcpStream, SocketAddr), why: &str) {
+async fn answer_connection(listener: &Listener, connection: (TcpStream, SocketAddr), why: Why<'_>) {
     let mut unread = Unread { socket: &listener.socket, connection: Some(connection) };
     let Some((stream, _)) = &unread.connection else { return };
     let speaks_http2_only = speaks_http2_only(stream, listener.tls.is_some());
@@ -112,12 +120,12 @@ impl Drop for Unread<'_> {
     }
 }
 
-async fn answer_all<S>(stream: S, why: &str)
+async fn answer_all<S>(stream: S, why: Why<'_>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = service_fn(|request: Request<Incoming>| {
-        let response = answer(&request, why);
+        let response = answer(&request, &why.to_string());
         async move { Ok::<_, Infallible>(response) }
     });
     let mut builder = Builder::new(TokioExecutor::new());

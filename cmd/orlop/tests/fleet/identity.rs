@@ -191,7 +191,11 @@ async fn with_certificates_only_servers_of_the_authority_are_let_in_and_believed
         assert!(said.contains("the leader a at https://"), "{said}");
         let channel = stranger.connect().await;
         let waits = tokio::task::spawn(async move { put(&channel, "k", "theirs").await });
-        assert_eq!(http(&stranger.address, "/readyz").0, 503);
+        // Between two tries it may tell of the connection instead.
+        while !matches!(http(&stranger.address, "/readyz"), (503, told) if told.contains(why)) {
+            assert_eq!(http(&stranger.address, "/readyz").0, 503);
+            pause().await;
+        }
         assert!(!waits.is_finished(), "as long as it is not ready it answers no client");
         waits.abort();
     }
