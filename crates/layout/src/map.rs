@@ -102,7 +102,9 @@ impl PartitionMap {
         }
         check_length(key)?;
         let position = self.position(key.as_slice());
-        let Some(parent) = self.partitions.get(position).filter(|parent| parent.start != key.bytes()) else {
+        // No key is below a single zero: the first partition begins there.
+        let begins_before = |parent: &&Partition| parent.start != key.bytes() && key.as_slice() != [0];
+        let Some(parent) = self.partitions.get(position).filter(begins_before) else {
             return Err(BadSplits::There(key.clone()));
         };
         let parent = Some((parent.id, newest));

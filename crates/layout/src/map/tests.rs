@@ -103,6 +103,7 @@ fn what_is_split_keeps_its_place_and_its_lower_part() {
 fn a_split_where_a_partition_begins_is_refused() {
     let map = PartitionMap::split_at(&[key("m")]).unwrap();
     assert_eq!(map.split(&key("m"), Revision::FIRST), Err(BadSplits::There(key("m"))));
+    assert_eq!(map.split(&key("\0"), Revision::FIRST), Err(BadSplits::There(key("\0"))), "no key is lower");
     let many: Vec<Key> = (1..PARTITIONS_MAX).map(|number| key(&format!("{number:08}"))).collect();
     let full = PartitionMap::split_at(&many).unwrap();
     assert_eq!(full.split(&key("x"), Revision::FIRST), Err(BadSplits::Number(PARTITIONS_MAX)));

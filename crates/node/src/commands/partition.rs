@@ -39,7 +39,7 @@ Exit codes: those of the command; 64 always is a command line that is wrong.";
 pub(super) const ABOUT_LIST: &str = "\
 Lists the partitions in the order of their keys: their keys, who owns them, and how much was written to them.
 
-Writes are changes of keys since the server that leads the store has led it, or since the partition was split off.";
+Writes are changes of keys since the server that leads has loaded the store, or since the partition was split off.";
 
 pub(super) const DETAILS_LIST: &str = "\
 Example: for a script
@@ -69,7 +69,7 @@ Gives a partition to the server of this name, and waits until that one owns it.
 
 Otherwise partitions are spread evenly; this one is left where it is. That ends when the server stops, is not reached, is too slow
 or falls behind, when another one comes to lead, and when the leader fetches the partition back: to split it, or for a
-transaction over several partitions.";
+transaction over several partitions. One that is given to the leader stays there for as long as that leads.";
 
 pub(super) const DETAILS_MOVE: &str = "\
 Example: partition 3 to the server whose --name is orlop-1
