@@ -153,10 +153,12 @@ pub(crate) fn delete_attached(
         candidates.filter(|key| still_hangs(key)).take(count).take_while(fits).cloned().collect();
     // Not all of them: each step would walk over all that later ones delete, while nobody else can read or write.
     let counted = attached.within(lease, range).take(count.saturating_add(pending.len() + 1)).count();
+    // Fewer than none only at a deposed owner, whose replica has followed the next one meanwhile. Its batch fails.
     let hanging = pending.iter().fold(counted, |hanging, pending| {
-        hanging + usize::from(pending.lease_after() == lease) - usize::from(pending.lease_before == lease)
+        (hanging + usize::from(pending.lease_after() == lease))
+            .saturating_sub(usize::from(pending.lease_before == lease))
     });
-    let left = hanging - keys.len();
+    let left = hanging.saturating_sub(keys.len());
     let revision = present.revision.next();
     let mut run = Run { present, revision, pending: Vec::new() };
     for key in keys {
