@@ -113,10 +113,14 @@ impl Caller {
     ) -> Result<SemaphorePermit<'_>, Status> {
         let turn = self.client().turns.list(is_page).await;
         // With the turn in hand: else all that wait for theirs would be refused one after the other.
-        match self.has_room_before(clock.now() + ROOM_TIME_MAX, clock).await {
-            true => Ok(turn),
-            false => Err(self.refuse()),
+        let late = clock.now() + ROOM_TIME_MAX;
+        while !self.client().has_room(0) {
+            if clock.now() >= late {
+                return Err(self.refuse());
+            }
+            clock.sleep(ROOM_AGAIN_AFTER).await;
         }
+        Ok(turn)
     }
 
     /// Waits for the turn of a further piece of a range, and for half of the room to be free that the client's watchers leave, however long
@@ -136,16 +140,6 @@ impl Caller {
             drop(turn);
             clock.sleep(ROOM_AGAIN_AFTER).await;
         }
-    }
-
-    async fn has_room_before(&self, late: Duration, clock: &dyn Clock) -> bool {
-        while !self.client().has_room(0) {
-            if clock.now() >= late {
-                return false;
-            }
-            clock.sleep(ROOM_AGAIN_AFTER).await;
-        }
-        true
     }
 
     /// Whether a large answer of another server is thrown away, which the log then tells: the client has twice its bytes in memory.

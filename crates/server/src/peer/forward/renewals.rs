@@ -40,6 +40,7 @@ impl Sender<'_> {
     ) -> Result<Option<Renewed>, Status> {
         let standing = &self.peers.standing;
         let ((head, body), begun) = (call_of(client, leases)?, self.clock.now());
+        let _counted = self.peers.backlog.count(body.len());
         let (late, mut waits_until, mut tried) =
             (begun + self.request_timeout, begun + RENEWAL_WAIT_MAX, None);
         while self.clock.now() < late

@@ -55,7 +55,7 @@ impl Forwarding<'_> {
         let (head, body) = request.into_parts();
         let body = whole(&self.buffered(body).await?);
         let request = self.sender.addressed(&head, body, &connection).map_err(Status::internal)?;
-        let _asked = peers.snapshots.asked.try_acquire().map_err(|_| no_place())?;
+        let _asked = peers.snapshots.asked.try_acquire().map_err(|_| too_many_asked())?;
         let response = match connection.send(request).await {
             Ok(response) if !answers::says_not_leading(response.headers()) => {
                 without_connection(response.map(Body::new))
@@ -78,6 +78,12 @@ impl Forwarding<'_> {
         let passed = |body| Body::new(StreamBody::new(in_whole_messages(body)).map_frame(keeps_place));
         Ok(Forwarded::Answered(response.map(passed)))
     }
+}
+
+fn too_many_asked() -> Status {
+    Status::resource_exhausted(
+        "this server waits for the leader's word on too many snapshots: ask another server, or again later",
+    )
 }
 
 fn no_place() -> Status {
