@@ -106,7 +106,7 @@ impl LeaseTable {
     ///
     /// etcd also spreads deadlines that fall together; here the pace of expiry does that.
     pub fn promote(&mut self, now: Duration) {
-        self.deadlines.clear();
+        let mut deadlines = Vec::with_capacity(self.leases.len());
         self.ending.clear();
         self.again.clear();
         for (&id, lease) in &mut self.leases {
@@ -114,7 +114,7 @@ impl LeaseTable {
                 LeaseState::Live => {
                     let deadline = deadline(lease.ttl, now);
                     lease.due = Due::Deadline(deadline);
-                    self.deadlines.insert((deadline, id));
+                    deadlines.push((deadline, id));
                 }
                 LeaseState::Revoking => {
                     lease.due = Due::Again(now);
@@ -123,6 +123,8 @@ impl LeaseTable {
                 }
             }
         }
+        // At once: nobody writes until a new leader has them.
+        self.deadlines = deadlines.into_iter().collect();
     }
 
     /// Applies the record that a lease was granted: it is live and has its full TTL from `now`.
