@@ -23,17 +23,21 @@ pub(super) struct Going {
     grants: bool,
     /// The method within which one of its own clients stands still, if any does.
     unfinished: Option<&'static str>,
+    /// Whether it has clients that create objects too, for as long as it takes them.
+    has_clients: bool,
 }
 
-const PLANNED: Going = Going { place: 0, is_killed: false, grants: false, unfinished: None };
+const PLANNED: Going =
+    Going { place: 0, is_killed: false, grants: false, unfinished: None, has_clients: false };
 const KILLED: Going = Going { is_killed: true, ..PLANNED };
 
 /// Each is a scenario of its own: it leaves a fleet with one server less.
-pub(super) const ROWS: [(&str, Going); 7] = [
+pub(super) const ROWS: [(&str, Going); 8] = [
     ("takeover/planned", PLANNED),
     ("takeover/killed", KILLED),
     ("takeover/slow-client-planned", Going { unfinished: Some("KV/Range"), ..PLANNED }),
     ("takeover/slow-client-writes-planned", Going { unfinished: Some("KV/Txn"), ..PLANNED }),
+    ("takeover/own-clients-planned", Going { has_clients: true, ..PLANNED }),
     ("takeover/granting-killed", Going { grants: true, ..KILLED }),
     ("takeover/owner-planned", Going { place: 1, ..PLANNED }),
     ("takeover/owner-killed", Going { place: 1, ..KILLED }),
@@ -74,7 +78,14 @@ pub(super) async fn play(
         SystemClock.sleep(stage.scale.phase / 2).await;
         stage.running.end_server(going.place, going.is_killed).await
     };
-    let (driven, ()) = tokio::try_join!(creating(&link, pace, going.grants, &objects, &failed), one_ends)?;
+    let its_own = async {
+        match going.has_clients {
+            true => creating_until_it_goes(goes, &objects, pace).await,
+            false => Ok(()),
+        }
+    };
+    let of_others = creating(&link, pace, going.grants, &objects, &failed);
+    let (driven, (), ()) = tokio::try_join!(of_others, its_own, one_ends)?;
     let longest = Duration::from_micros(driven.latency_us.max());
     stage.keep(row, driven).await?;
     stage.extra(row, "longest wait s", longest.as_secs_f64());
@@ -110,6 +121,16 @@ async fn creating(
         }
     };
     drive(link, pace, operation).await
+}
+
+/// Clients of one server, each of which ends with its first error.
+async fn creating_until_it_goes(server: Endpoint, objects: &Rc<Objects>, pace: Pace) -> Result<(), Error> {
+    let (link, objects) = (Rc::new(Link::open(&[server], 1).await?), objects.clone());
+    let operation = move |turn: Turn| {
+        let objects = objects.clone();
+        async move { Ok(objects.create(&turn, 0).await.ok().map(|_| 1)) }
+    };
+    drive(&link, pace, operation).await.map(drop)
 }
 
 async fn grant(Turn { link, client, .. }: &Turn) -> Result<(), Error> {
