@@ -49,6 +49,8 @@ pub enum PlantedBug {
     SlotOverwritten,
     /// R4: a takeover does not look whether it is the log's last slot once it is durable.
     NoSecondLook,
+    /// R4: a slot is taken for the newest because the next one is empty, though history was compacted since it was known to be.
+    TrimmedTakenForEnd,
     /// R7: takeovers and the slots before them are trimmed as any other.
     FencesTrimmed,
     /// R8: TiKV is told to forget old transactions whose locks are still there.
@@ -108,9 +110,10 @@ impl PlantedBug {
     ];
 
     /// Rules of the protocol, taken out. Each has a test that fails then: see `is_found_by`.
-    pub const RULES: [PlantedBug; 18] = [
+    pub const RULES: [PlantedBug; 19] = [
         PlantedBug::SlotOverwritten,
         PlantedBug::NoSecondLook,
+        PlantedBug::TrimmedTakenForEnd,
         PlantedBug::FencesTrimmed,
         PlantedBug::CollectsOverLocks,
         PlantedBug::SnapshotOfAnyAge,
@@ -153,6 +156,7 @@ impl PlantedBug {
             PlantedBug::ClockOfItsOwn => "clock-of-its-own",
             PlantedBug::SlotOverwritten => "slot-overwritten",
             PlantedBug::NoSecondLook => "no-second-look",
+            PlantedBug::TrimmedTakenForEnd => "trimmed-taken-for-end",
             PlantedBug::FencesTrimmed => "fences-trimmed",
             PlantedBug::CollectsOverLocks => "collects-over-locks",
             PlantedBug::SnapshotOfAnyAge => "snapshot-of-any-age",

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use base::TaskKind;
-use layout::log::{Epoch, Incarnation};
+use layout::log::{Epoch, Incarnation, PartitionId};
 use model::LeaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -19,6 +19,7 @@ use tracing::info;
 use crate::assignment::{FromOwner, Tenure, ToOwner};
 use crate::by_place::ByPlace;
 use crate::office::Office;
+use crate::open::KnownEnds;
 use crate::sequencer::Detached;
 use crate::state::Shared;
 use failures::Failures;
@@ -205,6 +206,16 @@ impl Assignments {
         true
     }
 
+    /// Where the logs end that nobody is writing to, for who leads next. Only a leader knows any.
+    pub fn ends(&self) -> KnownEnds {
+        // First: what is published by now lies in the slots that are known from now on.
+        let through = self.inner.shared.published();
+        let logs = self.office().map(|office| office.logs.all()).unwrap_or_default();
+        let ends =
+            logs.iter().enumerate().filter_map(|(place, log)| Some((PartitionId::at(place), log.end()?)));
+        KnownEnds { through, slots: ends.collect() }
+    }
+
     /// Whether the engine has no space for a takeover: a partition that is assigned now is nobody's until it has.
     pub fn is_engine_full(&self) -> bool {
         self.office().is_some_and(|office| office.leadership.is_engine_full())
@@ -275,8 +286,10 @@ impl Assignments {
         let who = owner.map_or_else(|| "the leader".to_owned(), |owner| format!("{:032x}", owner.0));
         info!(place, owner = who, "a partition has changed hands");
         self.inner.owners.send_modify(|owners| {
-            let changed = owners.iter().enumerate();
-            *owners = changed.map(|(at, &before)| if at == place { owner } else { before }).collect();
+            // Not a copy for each: when a leader stops, all change hands at once.
+            if let Some(known) = Arc::make_mut(owners).get_mut(place) {
+                *known = owner;
+            }
         });
     }
 

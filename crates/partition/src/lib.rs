@@ -79,7 +79,7 @@ pub use leadership::{LeaderLease, NotConfirmed, Outages};
 pub use log_reader::{Content, LogFailure, LogHead, LogItem, LogPage, LogReader};
 pub use migration::{Arrival, Copied, Ending, Migration, MigrationFailure, Page, Ready};
 pub use numbering::UNSHOWN_BYTES_MAX;
-pub use open::{BatchLimits, Candidate, OpenFailure, Presence, Settings, Store, World};
+pub use open::{BatchLimits, Candidate, KnownEnds, OpenFailure, Presence, Settings, Store, World};
 pub use outcome::{BranchOutcome, OpOutcome, RangeOutcome, TxnOutcome};
 pub use reader::{Chunk, ChunkKeys, ChunkLimits, Extent, Facts, Listed, View};
 pub use replica::{Applied, Replica, event_of};

@@ -1,6 +1,7 @@
 //! From an engine to a running store: found it if it is empty, load what it holds, and become its owner when it is free.
 
 mod candidate;
+mod ends;
 mod loading;
 mod settling;
 mod takeover;
@@ -34,6 +35,7 @@ use crate::sequencer::Gate;
 use crate::system::System;
 use crate::user_keys::UserKeys;
 pub use candidate::Candidate;
+pub use ends::KnownEnds;
 use loading::Loaded;
 pub(crate) use takeover::Taken;
 

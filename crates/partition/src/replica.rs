@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use crate::error::ReadFailure;
 use crate::events::{LOGS_AT_ONCE_MAX, ReadAhead};
 use crate::history::event_to_keep;
+use crate::open::KnownEnds;
 use crate::reclaim::{LOG_BYTES_PER_STEP_MAX, SLOTS_PER_LOOK_MAX};
 use crate::state::Shared;
 use crate::values::ReadClass;
@@ -57,6 +58,8 @@ struct Fed {
     behind: Vec<(PartitionId, Slot)>,
     /// The highest revision that this replica was to catch up with.
     goal: Revision,
+    /// What a leader has said last of the logs.
+    ends: KnownEnds,
 }
 
 impl Replica {
@@ -67,7 +70,12 @@ impl Replica {
             loaded.iter().filter(|of| of.revision < position).map(|of| (of.partition, of.slot)).collect();
         Replica {
             shared,
-            fed: Arc::new(Mutex::new(Fed { open: true, behind, goal: Revision::NONE })),
+            fed: Arc::new(Mutex::new(Fed {
+                open: true,
+                behind,
+                goal: Revision::NONE,
+                ends: KnownEnds::default(),
+            })),
             filling: Arc::default(),
         }
     }
@@ -80,6 +88,16 @@ impl Replica {
     /// Notes how far the owner has given history up.
     pub fn compacted(&self, revision: Revision) {
         self.shared.raise_compacted(revision);
+    }
+
+    /// Notes what a leader has said by [`Assignments::ends`](crate::Assignments::ends), in case that this process leads next.
+    pub fn logs_end_at(&self, ends: KnownEnds) {
+        self.fed.lock().ends = ends;
+    }
+
+    /// What was noted so, once.
+    pub(crate) fn take_ends(&self) -> KnownEnds {
+        std::mem::take(&mut self.fed.lock().ends)
     }
 
     /// Makes a batch visible that the owner has published; before that the fate of what this process has begun below it has

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use base::Shutdown;
+use layout::log::Slot;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::task::coop::unconstrained;
 
@@ -24,8 +25,8 @@ pub(crate) enum Whereabouts {
     Here,
     /// Another process owns it, or is about to, or has it until this one has taken it back.
     Away,
-    /// Given back to this process while it stops, which takes it back only for who wants it.
-    Unclaimed,
+    /// Given back to this process while it stops, which takes it back only for who wants it. All changes of its log are in this slot or before.
+    Unclaimed(Slot),
     /// Away, and the engine does not let this process take it back, or it leads no more. Nobody waits for it: that may have no end.
     Stranded,
 }
@@ -87,19 +88,20 @@ impl SharedLog {
     /// As [`SharedLog::hold`], unless the partition is away, or goes away meanwhile: `None` then. No owner is told that
     /// somebody waits.
     pub(crate) async fn hold_unless_away(&self) -> Option<HeldLog> {
-        if *self.whereabouts.borrow() == Whereabouts::Unclaimed {
+        if matches!(*self.whereabouts.borrow(), Whereabouts::Unclaimed(_)) {
             return Box::pin(self.hold(WantedFor::Itself)).await;
         }
         self.unless(|is| *is != Whereabouts::Here, self.log.clone().lock_owned()).await
     }
 
-    /// For who holds the log: leaves the partition unclaimed until it is `wanted`. `false` when it is `too_late` before.
+    /// For who holds the log: leaves the partition unclaimed at its `end` until it is `wanted`. `false` when it is `too_late` before.
     pub(crate) async fn leave_until(
         &self,
+        end: Slot,
         mut wanted: watch::Receiver<WantedFor>,
         too_late: &Shutdown,
     ) -> bool {
-        self.set_whereabouts(Whereabouts::Unclaimed);
+        self.set_whereabouts(Whereabouts::Unclaimed(end));
         let is_wanted = too_late.or(wanted.changed()).await.is_ok();
         if !is_wanted {
             self.set_whereabouts(Whereabouts::Stranded);
@@ -118,6 +120,17 @@ impl SharedLog {
             // The sender lives as long as this does.
             _ = whereabouts.wait_for(is_out_of_reach) => None,
             held = held => Some(held),
+        }
+    }
+
+    /// A slot of the log behind which nothing was published before the call; none while somebody may be writing.
+    pub(crate) fn end(&self) -> Option<Slot> {
+        // Held first: the pen of one that is away is from before its owner.
+        let pen = self.log.try_lock().ok();
+        match *self.whereabouts.borrow() {
+            Whereabouts::Here => pen.map(|pen| pen.end().0),
+            Whereabouts::Unclaimed(end) => Some(end),
+            Whereabouts::Away | Whereabouts::Stranded => None,
         }
     }
 

@@ -161,6 +161,9 @@ pub struct FollowResponse {
     /// Who is to be followed instead.
     #[prost(message, optional, tag = "5")]
     pub follow_instead: Option<crate::peer::Member>,
+    /// Where the logs end, an encoded `orlop.peer.v1.KnownEnds`.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub ends: Option<Bytes>,
 }
 
 #[cfg(test)]

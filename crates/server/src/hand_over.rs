@@ -40,8 +40,8 @@ impl HandOver {
             awaited: awaited.clone(),
             is_confirmed: is_confirmed.clone(),
         };
-        let close_feeds = move || feeds.iter().for_each(|feeds| feeds.close());
         let handing_over = async move {
+            let close_feeds = || feeds.iter().for_each(|feeds| feeds.close());
             stopping.begun().await;
             if store.system.leader_lease().is_none() || !*store.leading().borrow() {
                 // Nobody waits for this server: it takes calls to the last.
@@ -54,6 +54,7 @@ impl HandOver {
             let late = clock.now() + LAST_CONFIRMATION_TIME_MAX;
             let confirmed = before(clock.as_ref(), late, store.keys.confirm()).await;
             is_confirmed.store(confirmed == Some(Ok(())), Ordering::SeqCst);
+            feeds.iter().for_each(|feeds| feeds.tell_ends(&store.assignments().ends()));
             store.system.give_up();
             close_feeds();
         };

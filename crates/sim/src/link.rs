@@ -130,6 +130,7 @@ async fn feed(host: &Host, store: &Store, leader: Option<Incarnation>) -> Result
         world.linger(PAUSE_MAX).await;
         return catch_up(host, store, store.published_by_leader()).await;
     };
+    let assignments = process.store.assignments().clone();
     let passed_on = if world.chance(PASSED_ON) { host.passes_on(store.incarnation) } else { None };
     let (process, mut source) = match passed_on {
         Some((passes_on, hears)) => (passes_on, Some(hears)),
@@ -157,6 +158,8 @@ async fn feed(host: &Host, store: &Store, leader: Option<Incarnation>) -> Result
             }
             batch = wire.next() => batch,
         };
+        // A real one says it only when it stops. It has to be true at any time, and stay so.
+        replica.logs_end_at(assignments.ends());
         host.hop().await;
         if world.chance(BREAKS) {
             world.tell(|| "a stream breaks".to_owned());

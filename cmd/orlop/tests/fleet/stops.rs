@@ -230,3 +230,20 @@ async fn stop_while_it_writes(cluster: &Cluster) -> Result<(), Status> {
     assert_eq!(try_get(&other.connect().await, "k").await?.as_deref(), Some("slow"));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_stops_tells_the_next_one_where_the_logs_end() {
+    // Nobody waits for that: on a machine that stands still it may come too late, but hardly each time.
+    for _ in 0..5 {
+        let cluster = Cluster::start();
+        let [first, mut next] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+        next.program.log_line("following the leader");
+        first.program.signal(Signal::TERM);
+        next.program.log_line("this server leads the store");
+        next.program.signal(Signal::TERM);
+        if next.program.wait().1.contains("as_told=1") {
+            return;
+        }
+    }
+    panic!("the next leader has scanned for the end of the log");
+}

@@ -115,8 +115,9 @@ impl Assigned {
         // An owner that was silent hears that it has lost all when its line ends, and taking back may last for days. But with the line
         // a leader that stops keeps the lead, and finds what was left. Where it begins to stop only later, the next leader does.
         let _line = (stops && !has_left_nothing).then_some(self);
-        // The next leader takes all over together.
-        if stops && has_left_nothing && !shared_log.leave_until(wanted, &office.term_ended).await {
+        // The next leader takes all over together. Of its takeover the owner tells no slot.
+        let last = open.slot.max(slot.next());
+        if stops && has_left_nothing && !shared_log.leave_until(last, wanted, &office.term_ended).await {
             return Ok(());
         }
         taking_back.run((&shared_log, log), open, has_left_nothing).await

@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use layout::log::{Epoch, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::{Identity, Leader, LeaderTimes};
-use model::KeyRange;
+use model::{KeyRange, Revision};
 use tokio::sync::{Semaphore, mpsc};
 use tracing::info;
 
@@ -305,7 +305,8 @@ impl Candidate {
         let mut users = Vec::new();
         loop {
             let rest = self.shared.look_up(|map| map.ids().skip(users.len()).collect());
-            users.extend(self.opening.take_over_together(rest, epoch).await?);
+            let known = (&self.replica.take_ends(), self.shared.compacted().unwrap_or(Revision::NONE));
+            users.extend(self.opening.take_over_together(rest, epoch, known).await?);
             if !is_planted(PlantedBug::SplitOverlooked) {
                 self.opening.patiently(|| self.rooms.look()).await?;
             }

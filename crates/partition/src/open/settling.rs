@@ -29,9 +29,10 @@ impl Opening {
         Ok(self.world.engine.settle(&spans.collect::<Vec<_>>()).await?)
     }
 
-    /// As [`Opening::settle`], in the log of one partition: what the rest of a batch looks like depends on its slot alone.
-    pub(crate) async fn settle_log(&self, partition: PartitionId) -> Result<(), ReadFailure> {
-        self.settle([self.settings.space.log_span(partition, Slot(0))]).await
+    /// As [`Opening::settle`], in the log of one partition from a slot on that is `known`: what the rest of a batch looks like depends on
+    /// its slot alone.
+    pub(crate) async fn settle_log(&self, partition: PartitionId, known: Slot) -> Result<(), ReadFailure> {
+        self.settle([self.settings.space.log_span(partition, known)]).await
     }
 
     /// The logs, and what is written about them: all that is read before a takeover.

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use base::{Cancelled, PlantedBug, Shutdown, is_planted};
 use engine::{Batch, BatchClass, CommitError, ReadError, Write};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
+use model::Revision;
 use tokio::sync::{Mutex, oneshot};
-use tracing::debug;
+use tracing::{debug, info};
 
+use super::ends::KnownEnds;
 use super::{OpenFailure, Opening};
 use crate::error::ReadFailure;
 use crate::log_writer::{AppendError, LogWriter};
@@ -31,7 +34,7 @@ const AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// The ends of so many logs are looked for at once, while nobody can write. Each look brings one slot. And so many are taken over with
 /// one commit: where that fails they are taken over each by itself, all at once.
 const ENDS_AT_ONCE_MAX: usize = 64;
-/// About what it takes to find the ends of a thousand logs, and a twelfth of the time that a lock lives.
+/// About what it takes to scan for the ends of a thousand logs, and a twelfth of the time that a lock lives.
 const LOOKS_SUSPECT_LOCK_AFTER: Duration = Duration::from_millis(250);
 
 /// A partition that this process has taken over.
@@ -192,18 +195,17 @@ impl Opening {
     }
 
     /// As [`Opening::take_over`] for each of them, patiently; with one commit for many, unless something is in the way of one of these.
+    ///
+    /// History is `compacted` so far at least. That and what is `known` of the logs spare the scans, as long as nothing more has happened.
     pub(super) async fn take_over_together(
         &self,
         partitions: Vec<PartitionId>,
         epoch: Epoch,
+        (known, compacted): (&KnownEnds, Revision),
     ) -> Result<Vec<(PartitionId, Taken)>, OpenFailure> {
-        let look = |partition| async move {
-            let (last, before) = self.patiently(|| self.newest(partition, Slot(0))).await?;
-            let takeover = (before.epoch < epoch).then(|| self.behind((last, before), epoch));
-            Ok((partition, last, takeover))
-        };
-        let looks = stream::iter(partitions).map(look).buffered(ENDS_AT_ONCE_MAX).try_collect();
-        let ends: Vec<_> = self.read_past_locks(LOOKS_SUSPECT_LOCK_AFTER, looks).await?;
+        let ends = self
+            .read_past_locks(LOOKS_SUSPECT_LOCK_AFTER, self.first_looks(partitions, epoch, known))
+            .await?;
         let takeovers: Vec<_> = ends
             .iter()
             .filter_map(|(partition, _, takeover)| Some((*partition, takeover.as_ref()?)))
@@ -213,10 +215,19 @@ impl Opening {
         for error in offers.into_iter().filter_map(Result::err) {
             debug!(%error, "some logs are not taken over together");
         }
+        // What has come behind the first looks was not published before them, and so not compacted.
+        let slots = takeovers.iter().map(|(partition, taken)| (*partition, taken.slot)).collect();
+        let offered = KnownEnds { through: compacted, slots };
+        let confirmed =
+            &self.read_past_locks(LOOKS_SUSPECT_LOCK_AFTER, self.confirm_ends(&offered).map(Ok)).await?;
         let failed = &Shutdown::new();
         // Each finds that its takeover is the newest slot (R4), or writes it by itself.
         let take_over = |(partition, last, offered): (_, _, Option<Taken>)| async move {
-            if let Some(offered) = offered.filter(|_| is_planted(PlantedBug::NoSecondLook)) {
+            let is_newest = |offered: &Taken| {
+                confirmed.get(&partition).is_some_and(|(_, record)| *record == offered.record)
+                    || is_planted(PlantedBug::NoSecondLook)
+            };
+            if let Some(offered) = offered.filter(is_newest) {
                 return Ok((partition, offered));
             }
             let taken = self.patiently(|| self.take_over(partition, last, epoch)).await;
@@ -226,6 +237,34 @@ impl Opening {
         let ends = stream::iter(ends).take_until(failed.begun());
         let taken: Vec<_> = ends.map(take_over).buffered(ENDS_AT_ONCE_MAX).collect().await;
         taken.into_iter().collect()
+    }
+
+    /// The newest slot of each log, and the takeover that would follow it, unless the log has `epoch` or a later one (R2).
+    async fn first_looks(
+        &self,
+        partitions: Vec<PartitionId>,
+        epoch: Epoch,
+        known: &KnownEnds,
+    ) -> Result<Vec<(PartitionId, Slot, Option<Taken>)>, OpenFailure> {
+        let mut confirmed = self.confirm_ends(known).await;
+        if !known.slots.is_empty() {
+            info!(
+                logs = partitions.len(),
+                as_told = confirmed.len(),
+                "the leader before has told where logs end"
+            );
+        }
+        let look = |partition| {
+            let end = confirmed.remove(&partition);
+            async move {
+                let (last, before) = match end {
+                    Some(end) => end,
+                    None => self.patiently(|| self.newest(partition, Slot(0))).await?,
+                };
+                Ok((partition, last, (before.epoch < epoch).then(|| self.behind((last, before), epoch))))
+            }
+        };
+        stream::iter(partitions).map(look).buffered(ENDS_AT_ONCE_MAX).try_collect().await
     }
 
     /// Takes a partition over at `epoch`, unless somebody with this or a later one was there: then a later leader has

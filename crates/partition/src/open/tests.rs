@@ -53,6 +53,8 @@ struct Troubled {
     is_locked: watch::Sender<bool>,
     /// So often the [`reclaimed_key`] has to be settled before it can be read: a lock may arrive behind a search.
     locks_to_come: watch::Sender<u32>,
+    /// A lock holds up reads of the compacted revision until something is settled.
+    is_compacted_locked: watch::Sender<bool>,
     /// It cannot be read at all.
     is_away: AtomicBool,
     /// Nobody is told the time while a test holds this.
@@ -74,6 +76,7 @@ struct BehindLock {
     inner: Box<dyn Snapshot>,
     is_locked: watch::Receiver<bool>,
     locks_to_come: watch::Receiver<u32>,
+    is_compacted_locked: watch::Receiver<bool>,
     has_slow_values: bool,
     scanned_back_to: ScannedBackTo,
 }
@@ -90,6 +93,8 @@ impl Snapshot for BehindLock {
             .wait_for(|locks| *locks == 0 || !keys.contains(&reclaimed_key()))
             .await
             .unwrap();
+        let are_others = !keys.contains(&KeySpace::default().compacted_key());
+        self.is_compacted_locked.clone().wait_for(|is_locked| !is_locked || are_others).await.unwrap();
         let are_values =
             keys.iter().any(|key| *key >= KeySpace::default().object_span(&KeyRange::all()).start);
         if self.has_slow_values && are_values {
@@ -142,6 +147,7 @@ impl Engine for Troubled {
             inner: self.inner.snapshot().await?,
             is_locked: self.is_locked.subscribe(),
             locks_to_come: self.locks_to_come.subscribe(),
+            is_compacted_locked: self.is_compacted_locked.subscribe(),
             has_slow_values: self.has_slow_values.load(Ordering::Relaxed),
             scanned_back_to: self.scanned_back_to.clone(),
         }))
@@ -162,6 +168,7 @@ impl Engine for Troubled {
 
     async fn settle(&self, spans: &[KeySpan]) -> Result<(), ReadError> {
         self.is_locked.send_replace(false);
+        self.is_compacted_locked.send_replace(false);
         let is_settled = |key: &Bytes| {
             spans.iter().any(|span| span.start <= *key && span.end.as_ref().is_none_or(|end| key < end))
         };
@@ -365,8 +372,8 @@ async fn who_has_taken_a_log_over_catches_up_without_a_scan_over_all_of_it() {
     let (space, scans) = (KeySpace::default(), engine.scanned_back_to.lock().clone());
     let slots = scans.iter().filter_map(|start| space.decode_log_key(start).ok());
     let slots: Vec<_> = slots.filter(|(log, _)| *log == PartitionId::at(1)).map(|(_, slot)| slot).collect();
-    // The last but one makes sure that the takeover is the newest slot, and the last one is of the catching up.
-    assert!(matches!(slots[..], [.., before_takeover, last] if last == before_takeover.next()), "{slots:?}");
+    // The last one is of the catching up.
+    assert_eq!(slots.last(), store.assignments().ends().slots.get(&PartitionId::at(1)), "{slots:?}");
 }
 
 #[tokio::test]

@@ -205,7 +205,7 @@ impl Opening {
             () = held_up_for_a_lease => {}
         }
         // The heartbeat may turn out to be committed: only the look decides.
-        self.settle_log(system).await?;
+        self.settle_log(system, known).await?;
         self.newest(system, known).await
     }
 

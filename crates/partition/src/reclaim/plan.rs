@@ -91,7 +91,8 @@ impl Plan {
                 plan.freed = Some(*slot);
                 break;
             };
-            // A filler stays too: behind it, the batch whose place it took may still be on its way.
+            // A filler stays too: behind it, the batch whose place it took may still be on its way. And both have the revision of the slot
+            // before them, so a new leader could not tell that they are missing (ADR 0051).
             let stays = matches!(record.body, Body::Takeover | Body::Filler) || *next_body == Body::Takeover;
             let stays = stays && !is_planted(PlantedBug::FencesTrimmed);
             plan.add((!stays).then(|| space.log_key(partition, *slot)), Some(*slot));

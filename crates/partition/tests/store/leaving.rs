@@ -74,6 +74,23 @@ async fn a_leader_that_stops_takes_back_only_what_it_is_still_asked_to_write() {
 }
 
 #[tokio::test]
+async fn a_leader_knows_where_a_log_ends_unless_another_server_has_it() {
+    let two = Two::start().await;
+    let ends = || Vec::from_iter(two.leader.assignments().ends().slots.into_values());
+    let before = ends();
+    let stops = async {
+        assert_eq!((before.len(), ends().len()), (4, 0));
+        two.tasks_of_leader.shutdown().begin();
+    };
+    assert!(two.line_ends(stops).await);
+    two.leader.keys.txn(put("a", "x")).await.unwrap();
+    settle().await;
+    // The other one's takeover; and in the first log the leader's own and its write.
+    let added = before.iter().zip(ends()).map(|(before, now)| now.0 - before.0);
+    assert_eq!(Vec::from_iter(added), [3, 1, 1, 1]);
+}
+
+#[tokio::test]
 async fn a_write_that_finds_an_unclaimed_partition_with_the_next_leader_is_turned_away() {
     let two = Two::start().await;
     assert!(two.line_ends(async { two.tasks_of_leader.shutdown().begin() }).await);

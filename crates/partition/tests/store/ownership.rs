@@ -150,6 +150,27 @@ async fn a_takeover_that_lands_in_a_slot_that_was_trimmed_meanwhile_is_none() {
 }
 
 #[tokio::test]
+async fn a_log_is_taken_over_at_its_end_however_old_what_was_told_of_that() {
+    for is_trimmed in [false, true] {
+        let first = Machine::start(retentive()).await;
+        let told = first.store.assignments().ends();
+        for _ in 0..4 {
+            first.put("a", "x").await;
+        }
+        if is_trimmed {
+            first.compact(first.revision()).await;
+        }
+        let slots = Vec::from_iter(first.slots(USER).await.into_iter().map(|(slot, _)| slot));
+        assert!(slots.contains(&told.slots[&USER]));
+        assert_eq!(slots.contains(&told.slots[&USER].next()), !is_trimmed);
+        let (next, candidate) = first.follower(2).await;
+        next.store.replica().logs_end_at(told);
+        candidate.lead().await.unwrap();
+        assert_eq!(next.slots(USER).await.last().unwrap().0, slots.last().unwrap().next());
+    }
+}
+
+#[tokio::test]
 async fn of_two_founders_one_finds_what_the_other_founded() {
     let memory = Arc::new(MemoryEngine::new());
     let (slow, quick) = (Arc::new(FaultEngine::new(memory.clone())), Arc::new(FaultEngine::new(memory)));

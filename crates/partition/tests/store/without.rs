@@ -82,6 +82,16 @@ fn r4_a_takeover_looks_again() {
 }
 
 #[test]
+fn r4_an_empty_slot_may_have_been_trimmed() {
+    for test in [
+        "ownership::a_takeover_that_lands_in_a_slot_that_was_trimmed_meanwhile_is_none",
+        "ownership::a_log_is_taken_over_at_its_end_however_old_what_was_told_of_that",
+    ] {
+        assert!(is_found_by(PlantedBug::TrimmedTakenForEnd, test).unwrap(), "{test}");
+    }
+}
+
+#[test]
 fn r7_who_has_slept_meets_a_taken_slot() {
     let test =
         "ownership::an_owner_that_slept_through_takeovers_and_a_compaction_writes_nothing_into_the_past";

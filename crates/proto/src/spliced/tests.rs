@@ -27,6 +27,7 @@ impl Splice for crate::peer::FollowResponse {
             published: self.published,
             owners: self.owners.as_ref().map(|owners| owners.encode_to_vec().into()),
             follow_instead: self.follow_instead.clone(),
+            ends: self.ends.as_ref().map(|ends| ends.encode_to_vec().into()),
         }
     }
 }
@@ -265,6 +266,8 @@ fn a_followed_batch_has_the_bytes_of_its_plain_twin() {
         partitions: 4,
     });
     check(&peer::FollowResponse { compacted: Some(5), published: Some(7), owners, ..Default::default() });
+    let ends = Some(peer::KnownEnds { through: 7, slots: [(1, 9)].into() });
+    check(&peer::FollowResponse { ends, ..Default::default() });
 }
 
 #[test]

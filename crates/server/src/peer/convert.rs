@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fleet::{Delay, Member};
+use layout::log::{PartitionId, Slot};
+use layout::map::PARTITIONS_MAX;
 use layout::system::Alarm;
 use model::{Event, EventBatch, Revision};
+use partition::KnownEnds;
 use prost::Message;
 use proto::peer as wire;
 
@@ -93,6 +96,28 @@ pub(super) fn batch_from_wire(batch: wire::Batch) -> Result<EventBatch, String> 
         return Err(format!("a batch goes from {after} to {revision}"));
     }
     Ok(EventBatch { after, revision, events: read })
+}
+
+/// Where the logs end, encoded for all who follow.
+pub(super) fn ends_to_wire(KnownEnds { through, slots }: &KnownEnds) -> Bytes {
+    let slots = slots.iter().map(|(partition, slot)| (partition.0, slot.0)).collect();
+    wire::KnownEnds { through: through.get(), slots }.encode_to_vec().into()
+}
+
+/// Where the logs end, as the leader has said; the text says what is wrong with what makes no sense.
+pub(super) fn ends_from_wire(
+    wire::KnownEnds { through, slots }: wire::KnownEnds,
+) -> Result<KnownEnds, String> {
+    let end = |(partition, slot): (u32, u64)| match (1..=PARTITIONS_MAX).contains(&(partition as usize))
+        && slot < u64::MAX
+    {
+        true => Ok((PartitionId(partition), Slot(slot))),
+        false => Err(format!("no log of user keys ends at slot {slot} of partition {partition}")),
+    };
+    Ok(KnownEnds {
+        through: revision_from_wire(through)?,
+        slots: slots.into_iter().map(end).collect::<Result<_, _>>()?,
+    })
 }
 
 /// An alarm that another member named; none that this version does not know.

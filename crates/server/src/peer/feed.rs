@@ -14,12 +14,12 @@ use fleet::Member;
 use layout::log::SystemChange;
 use model::{EventBatch, Revision};
 use parking_lot::Mutex;
-use partition::{Follower, SystemFollower};
+use partition::{Follower, KnownEnds, SystemFollower};
 use proto::spliced::FollowResponse;
 use thiserror::Error;
 use tokio::sync::{Notify, watch};
 
-use super::convert::batch_to_wire;
+use super::convert::{batch_to_wire, ends_to_wire};
 use super::throttle::{Congestion, Throttle};
 use meter::{Flow, Meter};
 
@@ -144,6 +144,11 @@ impl Feeds {
         Subscribed::Feed(Feed { feeds: self.clone(), shared })
     }
 
+    /// Tells all where the logs end: any of them may lead next.
+    pub(crate) fn tell_ends(&self, ends: &KnownEnds) {
+        self.hand(|| FollowResponse { ends: Some(ends_to_wire(ends)), ..FollowResponse::default() });
+    }
+
     /// Ends all feeds behind what they have been handed, and begins no more.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
@@ -264,7 +269,7 @@ impl Queue {
 }
 
 fn weight(item: &FollowResponse) -> usize {
-    ITEM_BYTES + item.batch.iter().chain(&item.owners).map(bytes::Bytes::len).sum::<usize>()
+    ITEM_BYTES + item.batch.iter().chain(&item.owners).chain(&item.ends).map(bytes::Bytes::len).sum::<usize>()
 }
 
 impl Feed {

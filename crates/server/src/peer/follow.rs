@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tonic::{Code, Status};
 use tracing::{debug, info, warn};
 
-use super::convert::{batch_from_wire, revision_from_wire};
+use super::convert::{batch_from_wire, ends_from_wire, revision_from_wire};
 use super::feed::Feeds;
 use super::owners::Owners;
 use super::{Connection, Heard, Link};
@@ -317,7 +317,12 @@ impl Following {
     /// Takes what the leader sent.
     async fn take(&self, replica: &Replica, item: FollowResponse) -> Result<(), NotTaken> {
         // Whoever was sent to another member has gone there already.
-        let FollowResponse { batch, compacted, published, owners, follow_instead: _ } = item;
+        let FollowResponse { batch, compacted, published, owners, ends, follow_instead: _ } = item;
+        if let Some(ends) = ends {
+            let ends = ends_from_wire(ends).map_err(NotTaken::Stream)?;
+            self.feeds.tell_ends(&ends);
+            replica.logs_end_at(ends);
+        }
         if let Some(owners) = owners {
             self.owners.heard(owners.clone());
             self.feeds.hand(|| Passed { owners: Some(owners.encode_to_vec().into()), ..Passed::default() });

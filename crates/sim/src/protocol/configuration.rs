@@ -2,6 +2,7 @@
 
 use super::checker;
 use super::core::{Budget, Config, Core};
+use super::ends::{self, Ends};
 use super::expiry::{self, Expiry};
 use super::lease::{self, Leases, Put};
 use super::lending::{self, Lending};
@@ -44,6 +45,7 @@ enum Setup {
     Leases(lease::Config),
     Expiry(expiry::Config),
     Lending(lending::Config),
+    Ends(ends::Config),
 }
 
 impl Configuration {
@@ -58,6 +60,7 @@ impl Configuration {
             Setup::Lending(config) => {
                 checker::search(&Lending { config: config.clone(), rules }, states_limit)
             }
+            Setup::Ends(config) => checker::search(&Ends { config: config.clone(), rules }, states_limit),
             Setup::Split(config) => checker::search(&Split { config: config.clone(), rules }, states_limit),
         }
     }
@@ -80,6 +83,8 @@ pub fn all() -> Vec<Configuration> {
     list.extend(split());
     list.extend(leases());
     list.extend(lending());
+    let setup = Setup::Ends(ends::Config { writes: 5, rivals: 1 });
+    list.push(Configuration { name: "ends", about: "a takeover without a scan", size: Small, setup });
     list.sort_by_key(|configuration| configuration.size);
     list
 }

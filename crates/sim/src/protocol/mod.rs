@@ -5,7 +5,7 @@
 //! understood when a promise breaks without it ([`Rule`]): the search takes it out, and tells the shortest way.
 //!
 //! Five models have the protocol as it was designed, each a part of it, as one of everything would have too many states.
-//! The sixth has what is built, with all parts in one state:
+//! The sixth has what is built, with all parts in one state, and the last how that finds the end of a log:
 //!
 //! | model | covers | takes as given |
 //! |---|---|---|
@@ -15,6 +15,7 @@
 //! | `lease` | grant, attach, revoke, the walk, moves and splits meanwhile | fenced logs |
 //! | `expiry` | keep-alives and time over a change of the leader | a sound leader's lease |
 //! | `lending` | leaders that lend, recall and take back; asks and tells, the published revision, reads, transactions over partitions, a split, a lease, a hand-over | a sound leader's lease, replicas that show what was published |
+//! | `ends` | ends that are told, and confirmed by reads of two slots, in a log that is compacted and trimmed | fenced logs |
 //!
 //! A pause needs no step of its own: nobody ever has to take the next step, so every order of everybody's steps is
 //! searched, also those in which somebody sleeps through everything. "Can be answered" is said of every state and means
@@ -33,6 +34,7 @@ mod checker;
 mod clients;
 mod configuration;
 mod core;
+mod ends;
 mod expiry;
 mod lease;
 mod lending;

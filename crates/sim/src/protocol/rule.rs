@@ -249,6 +249,15 @@ rules! {
     HeartbeatNamesThePublished "heartbeat-names-the-published" "inv. 5"
         "A heartbeat names what is published, not what is acknowledged.",
         "lending-stop" => ResolvedStaysResolved;
+    EndIsReadWithTheCompactedRevision "end-is-read-with-the-compacted-revision" "R4"
+        "An empty slot shows the end of a log only while nothing that came behind the known end is compacted.",
+        "ends" => NothingAcknowledgedIsLost;
+    CompactedRevisionIsFromBeforeTheFirstLook "compacted-revision-is-from-before-the-first-look" "R4"
+        "The second look compares the compacted revision with one that was known before the first.",
+        "ends" => NothingAcknowledgedIsLost;
+    RevisionIsReadBeforeTheEnds "revision-is-read-before-the-ends" "R4"
+        "A leader that tells where the logs end reads its published revision first.",
+        "ends" => NothingAcknowledgedIsLost;
 }
 
 impl Rule {

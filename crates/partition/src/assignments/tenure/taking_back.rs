@@ -107,7 +107,7 @@ impl TakingBack<'_> {
         let (opening, partition) = (&self.office.opening, self.partition);
         if may_be_locked {
             // What an owner that died has left on the next slot would be waited for.
-            opening.unless_replaced(opening.settle_log(partition)).await?;
+            opening.unless_replaced(opening.settle_log(partition, open.slot)).await?;
         }
         let taken = opening.take_over(partition, open.slot, epoch).await?;
         // Revisions are all that it could have written with.

@@ -77,11 +77,14 @@ async fn a_leader_that_was_replaced_unawares_does_not_call_a_revision_of_the_nex
 }
 
 /// The calls that `delay` holds up, of who takes over from a dead leader and has missed its last write.
-async fn calls_to_take_over(partitions: u64, delay: fn(&FaultEngine)) -> u64 {
+async fn calls_to_take_over(partitions: u64, is_told: bool, delay: fn(&FaultEngine)) -> u64 {
     let engine = Arc::<Troubled>::default();
     let dead = leader_of(partitions, &engine).await;
     let (next, candidate, way) = follower(&engine, 1).await;
     let missed = put(&dead.keys, "k").await;
+    if is_told {
+        next.replica.logs_end_at(dead.assignments().ends());
+    }
     delay(&way);
     engine.within(2 * LEASE.length, candidate.lead()).await.unwrap().unwrap();
     assert_eq!((next.keys.published(), next.keys.key_count()), (missed, 1));
@@ -89,11 +92,17 @@ async fn calls_to_take_over(partitions: u64, delay: fn(&FaultEngine)) -> u64 {
 }
 
 #[tokio::test]
-async fn a_hundred_partitions_more_cost_a_takeover_one_commit_and_two_looks_at_each() {
-    let of_100_more = async |delay| calls_to_take_over(102, delay).await - calls_to_take_over(2, delay).await;
-    assert_eq!(of_100_more(|way| way.script_commits([CommitFault::Delay(Duration::ZERO); 200])).await, 1);
+async fn a_hundred_partitions_more_cost_a_takeover_one_commit_and_a_look_at_each_whose_end_is_not_told() {
+    let of_100_more = async |is_told, delay| {
+        calls_to_take_over(102, is_told, delay).await - calls_to_take_over(2, is_told, delay).await
+    };
+    assert_eq!(
+        of_100_more(false, |way| way.script_commits([CommitFault::Delay(Duration::ZERO); 200])).await,
+        1
+    );
+    let reads = |way: &FaultEngine| way.script_reads([ReadFault::Delay(Duration::ZERO); 2000]);
     // A look is a snapshot and a scan.
-    assert_eq!(of_100_more(|way| way.script_reads([ReadFault::Delay(Duration::ZERO); 2000])).await, 400);
+    assert_eq!([of_100_more(false, reads).await, of_100_more(true, reads).await], [200, 0]);
 }
 
 /// Does something `meanwhile`, when a candidate is about to commit the takeovers of the user keys.
@@ -134,6 +143,15 @@ async fn a_slot_that_is_taken_costs_only_the_logs_of_its_commit_one_each() {
     assert_eq!(way.counts().delayed, 64);
 }
 
+/// As who knows nothing of the logs.
+async fn take_over(
+    opening: &Opening,
+    logs: Vec<PartitionId>,
+    epoch: Epoch,
+) -> Result<Vec<(PartitionId, Taken)>, OpenFailure> {
+    opening.take_over_together(logs, epoch, (&KnownEnds::default(), Revision::NONE)).await
+}
+
 /// A process that has come as far as to take so many logs over, and its way to the engine.
 async fn about_to_take_over(
     partitions: usize,
@@ -146,7 +164,7 @@ async fn about_to_take_over(
     opening.leadership.extend(Some(engine.clock.now()), engine.clock.now()).await;
     let taking = async move {
         let epoch = Epoch::in_term(Epoch(dead.term() + 1), 0).unwrap();
-        Ok(opening.take_over_together((0..partitions).map(PartitionId::at).collect(), epoch).await?.len())
+        Ok(take_over(&opening, (0..partitions).map(PartitionId::at).collect(), epoch).await?.len())
     };
     (unconstrained(taking), way)
 }
@@ -179,6 +197,15 @@ async fn a_lock_that_comes_to_a_log_behind_the_search_is_not_waited_out() {
         engine.is_locked.send_replace(true);
         assert_eq!(engine.within(LEASE.beat(), taking).await, taken, "but by who may be replaced");
     }
+}
+
+/// As of a leader that has died within a compaction.
+#[tokio::test]
+async fn nor_is_one_on_the_compacted_revision() {
+    let engine = Arc::<Troubled>::default();
+    let (taking, _) = about_to_take_over(3, &engine).await;
+    engine.is_compacted_locked.send_replace(true);
+    assert_eq!(engine.within(LEASE.beat(), taking).await, Some(Ok(3)));
 }
 
 #[tokio::test]
@@ -237,15 +264,11 @@ async fn nothing_is_inherited_of_a_log_that_has_gone_on_behind_the_takeover() {
     let ([own, next], last) =
         ([2, 3].map(|term| Epoch::in_term(Epoch(term), 0).unwrap()), PartitionId::at(1));
     let system = first.take_over(PartitionId::SYSTEM, Slot(0), Epoch(2)).await.unwrap();
-    let users = first.take_over_together(vec![PartitionId::at(0), last], own).await.unwrap();
+    let users = take_over(&first, vec![PartitionId::at(0), last], own).await.unwrap();
     assert_eq!(first.inherit(&system, &users).await.err(), None);
     later.take_over(last, Slot(0), next).await.unwrap();
     assert_eq!(first.inherit(&system, &users).await.err(), Some(OpenFailure::Contended(last.0)));
-    assert_eq!(
-        first.take_over_together(vec![last], own).await.err(),
-        Some(OpenFailure::Contended(last.0)),
-        "R2"
-    );
+    assert_eq!(take_over(&first, vec![last], own).await.err(), Some(OpenFailure::Contended(last.0)), "R2");
 }
 
 const LONG: Option<LeaderLease> = Some(LeaderLease { length: Duration::from_secs(600) });
