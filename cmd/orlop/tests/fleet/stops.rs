@@ -124,7 +124,10 @@ async fn the_others_hear_the_last_writes_of_a_leader_that_stops_from_that_leader
     writing.await.unwrap();
     next.program.log_line("this server leads the store");
     assert!(get(&next.connect().await, "k").await.is_some());
-    assert_eq!(engine_reads(&next, "get_many"), 2, "of what a leader inherits, and none of a value");
+    let reads = engine_reads(&next, "get_many");
+    next.program.signal(Signal::TERM);
+    let looks = 1 + u64::from(next.program.wait().1.contains("has told where logs end"));
+    assert_eq!(reads, looks + 2, "of the log's end and of what a leader inherits, and none of a value");
 }
 
 #[tokio::test(flavor = "multi_thread")]
