@@ -26,7 +26,7 @@ use clients::{
 };
 use cluster::Cluster;
 use futures_util::FutureExt;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use http_body_util::StreamBody;
 use hyper::Request;
 use hyper::body::Frame;
@@ -833,7 +833,12 @@ async fn a_serializable_read_shows_what_was_written_through_the_same_server() {
         }
         Ok(None)
     };
-    if let Ok(missed) = try_join_all(KEYS.map(write_and_read)).await {
-        assert_eq!(missed, [None; 6]);
+    for _ in 0..5 {
+        // To their ends: a put that was given up could arrive in the next try.
+        let reads = join_all(KEYS.map(write_and_read)).await;
+        if let Ok(missed) = Result::<Vec<_>, ()>::from_iter(reads) {
+            return assert_eq!(missed, [None; 6]);
+        }
     }
+    panic!("each time a read has waited in vain");
 }
