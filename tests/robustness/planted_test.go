@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"runtime/pprof"
+	"slices"
 	"strings"
 	"testing"
 
@@ -42,17 +43,22 @@ func TestABugThatIsPlantedInAFleetIsFound(t *testing.T) {
 	})
 }
 
-// isFound plays a scenario with the bug until something is wrong, and wants all of this to be told then.
+// isFound plays a scenario with the bug until all of this is told of one run. A run in which it shows in another way does not end
+// the search: the last slot before a kill is never deleted, so where that is reclaimed too early a watcher misses what the log still has.
 func isFound(t *testing.T, bug string, told []string, of func(*testing.T) scenario) {
 	t.Helper()
 	var err error
-	for tries := 0; err == nil && !t.Failed() && tries < triesMax; tries++ {
+	for tries := 0; !tellsAll(err, told) && !t.Failed() && tries < triesMax; tries++ {
 		// In a test of its own, with which its servers end.
 		t.Run(bug, func(t *testing.T) {
 			sc := of(t)
 			sc.options = []harness.Option{harness.From(harness.OrlopPlantedBin), harness.Env("PLANTED_BUG=" + bug)}
 			err = try(t, sc)
 		})
+		if found := new(finding); errors.As(err, &found) {
+			t.Logf("found: %v", found)
+			t.Cleanup(func() { removeUnlessFailed(t, found.dir) })
+		}
 	}
 	for _, part := range told {
 		requireTold(t, err, part)
@@ -64,9 +70,17 @@ func isFound(t *testing.T, bug string, told []string, of func(*testing.T) scenar
 		}
 		return !strings.Contains(stacks.String(), "client.CollectClusterWatchEvents")
 	})
-	if found := new(finding); errors.As(err, &found) {
-		if err := os.RemoveAll(found.dir); err != nil {
-			t.Error(err)
-		}
+}
+
+func tellsAll(err error, told []string) bool {
+	return err != nil && !slices.ContainsFunc(told, func(part string) bool { return !strings.Contains(err.Error(), part) })
+}
+
+func removeUnlessFailed(t *testing.T, dir string) {
+	if t.Failed() {
+		return
+	}
+	if err := os.RemoveAll(dir); err != nil {
+		t.Error(err)
 	}
 }
