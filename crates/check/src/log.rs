@@ -198,6 +198,17 @@ impl Checking<'_> {
         let gap_is_explained = Some(gap_ends) < positions.compacted;
         let read = self.follows(partition, (slot, &record), last, (reclaimed, gap_is_explained));
         self.user_body((&positions.map, partition), key, &record, last);
+        // It may still be there, as right before a takeover. But watches begin behind what counts as trimmed.
+        let is_needed = matches!(record.body, Body::Changes(_))
+            && positions.compacted.is_some_and(|compacted| record.revision >= compacted);
+        if is_needed && slot <= reclaimed.trimmed_through {
+            let text = format!(
+                "slot {} of partition {} counts as trimmed and is not compacted: watches miss it",
+                slot.0, partition.0
+            );
+            let position = self.space.reclaimed_key(partition);
+            self.found(Finding::new(Problem::Contradiction, text).at(record.revision).record(&position));
+        }
         Ok((read, record))
     }
 

@@ -9,6 +9,7 @@ use engine::{Batch, Engine, MemoryEngine};
 use layout::KeySpace;
 use layout::log::{Body, Epoch, PartitionId, Slot};
 use layout::meta::Identity;
+use layout::meta::Reclaimed;
 use layout::system::{Alarm, LeaseRecord};
 use model::{KeyMeta, LeaseId, Revision};
 use partition::Import;
@@ -98,6 +99,25 @@ async fn any_record_that_is_gone_is_missed() {
         assert!(!findings.is_empty(), "{} is not missed", key.escape_ascii());
     }
     assert!(sound.0.contains_key(&unnoticed[2]), "the list names what is there");
+}
+
+#[tokio::test]
+async fn a_slot_that_is_not_compacted_may_not_count_as_trimmed_though_it_is_still_there() {
+    let machine = Machine::start(Arc::new(MemoryEngine::new())).await;
+    machine.put("a", "1", LeaseId::NONE).await;
+    let machine = machine.restart().await;
+    machine.put("b", "1", LeaseId::NONE).await;
+    let position =
+        space().encode_reclaimed(USER, Reclaimed { changes_through: Slot(4), trimmed_through: Slot(4) });
+    let missed =
+        "contradiction @2: slot 3 of partition 1 counts as trimmed and is not compacted: watches miss it";
+    for (compacted, expected) in [(2, vec![missed]), (3, vec![])] {
+        machine.compact(Revision::new(compacted)).await;
+        let mut records = machine.records().await;
+        records.0.insert(space().reclaimed_key(USER), position.clone());
+        assert_eq!(records.problems().await, expected);
+    }
+    machine.stop().await;
 }
 
 #[tokio::test]
