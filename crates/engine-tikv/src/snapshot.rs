@@ -3,12 +3,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use engine::{ReadError, Scan, ScanPage, Snapshot};
+use engine::{ReadError, Scan, ScanPage, Snapshot, successor};
 use futures_util::future::try_join_all;
 use tikv_client::Timestamp;
 
 use crate::cursor::Cursor;
-use crate::limits::READ_WIDTH_MAX;
+use crate::limits::{PORTION_RECORDS_MIN, READ_WIDTH_MAX, REQUEST_TIME_MAX};
 use crate::read::Failed;
 use crate::shared::Shared;
 use crate::transaction::{Lane, Records};
@@ -65,14 +65,14 @@ impl TikvSnapshot {
         Ok(found)
     }
 
-    /// Reads the keys with one request, or with as many as it takes when the answer does not fit.
+    /// Reads the keys with one request, or with as many as it takes when the answer does not fit into a message, or into its time.
     async fn read_portion(&self, keys: &[Bytes], lane: Lane) -> Result<Records, ReadError> {
         let mut pairs = Vec::with_capacity(keys.len());
         let mut waiting = vec![keys];
         while let Some(keys) = waiting.pop() {
             match self.shared.read_keys(&self.at, keys, lane).await {
                 Ok(found) => pairs.extend(found),
-                Err(Failed::TooLarge(_)) if keys.len() > 1 => {
+                Err(failed) if self.is_for_their_size(&failed, keys, lane).await => {
                     let fewer =
                         self.shared.portion.was_too_large(keys.len(), self.shared.config.message_bytes_max);
                     waiting.extend(keys.chunks(fewer).rev());
@@ -81,6 +81,25 @@ impl TikvSnapshot {
             }
         }
         Ok(pairs)
+    }
+
+    /// Whether a read of fewer keys may do better. Else who asks for the same ones again, as a watch that is resumed, would never get on.
+    async fn is_for_their_size(&self, failed: &Failed, keys: &[Bytes], lane: Lane) -> bool {
+        match failed {
+            Failed::TooLarge(_) => keys.len() > 1,
+            // Boxed: it is large and rare.
+            Failed::Late => {
+                keys.len() > PORTION_RECORDS_MIN && Box::pin(self.stores_answer(keys, lane)).await
+            }
+            Failed::Error(_) => false,
+        }
+    }
+
+    /// Whether the stores of these keys answer at once when they are asked for the very next ones, which have no values.
+    async fn stores_answer(&self, keys: &[Bytes], lane: Lane) -> bool {
+        let (shared, next) = (&self.shared, Vec::from_iter(keys.iter().map(|key| successor(key))));
+        let asking = shared.transactions.read(shared.client.now(), &self.at, &next, lane);
+        matches!(shared.tries(REQUEST_TIME_MAX).run(asking).await, Ok(Ok(_)))
     }
 }
 

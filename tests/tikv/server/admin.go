@@ -24,7 +24,7 @@ const Usage = `  /split?key=K                    a region begins at K
   /inject?method=M&kind=K[&count=N][&skip=N][&ms=N][&region=ID]
                                   the next N calls of M (KvPrewrite, KvCommit, KvGet, ...) meet K:
                                   busy flowcontrol notleader epoch regionnotfound diskfull almostfull
-                                  noregion noleader refuse lose delay hang stall stranger
+                                  noregion noleader refuse lose delay trickle hang stall stranger
   /counts                         how often each method was called since /clear
   /unmet                          how many calls the faults in force are still to hit
   /clear                          no faults, counts from 0

@@ -28,7 +28,7 @@ type fault struct {
 	Count int64
 	// Skip is how many calls pass before that.
 	Skip int64
-	// Milliseconds is the length of a delay, and the pause that busy asks for.
+	// Milliseconds is the length of a delay, what a KiB takes to trickle, and the pause that busy asks for.
 	Milliseconds int64
 	// Region is the only region whose calls are hit; 0 is any.
 	Region uint64
@@ -48,6 +48,7 @@ const (
 	refuse         = "refuse"         // not executed, Unavailable
 	lose           = "lose"           // executed, Unavailable
 	delay          = "delay"          // executed after a while
+	trickle        = "trickle"        // executed, and each KiB of the answer takes a while
 	hang           = "hang"           // executed, never answered
 	stall          = "stall"          // not executed, never answered
 	stranger       = "stranger"       // reaches an empty store of another cluster, with the same ids
@@ -56,7 +57,7 @@ const (
 var kinds = map[string]bool{
 	busy: true, notLeader: true, epochNotMatch: true, regionNotFound: true, diskFull: true,
 	flowControl: true, almostFull: true, noRegion: true, noLeader: true,
-	refuse: true, lose: true, delay: true, hang: true, stall: true, stranger: true,
+	refuse: true, lose: true, delay: true, trickle: true, hang: true, stall: true, stranger: true,
 }
 
 // spares says whether a request is for another region, or one that TiKV lets past this kind of refusal.
@@ -186,6 +187,12 @@ func (f *faults) intercept(
 		time.Sleep(time.Duration(rule.Milliseconds) * time.Millisecond)
 		// As one that was held up on its way: it is carried out also when its sender has gone.
 		return handle(context.WithoutCancel(ctx), request)
+	case trickle:
+		response, err = handle(ctx, request)
+		if sized, ok := response.(interface{ Size() int }); ok {
+			time.Sleep(time.Duration(rule.Milliseconds*int64(sized.Size()>>10)) * time.Millisecond)
+		}
+		return response, err
 	case hang:
 		_, _ = handle(ctx, request)
 		<-ctx.Done()

@@ -184,6 +184,33 @@ async fn values_that_do_not_fit_into_one_message_come_in_several() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn values_that_do_not_come_in_the_time_of_one_request_come_in_several_unless_their_store_is_silent() {
+    let read_despite = async |fault: &str| {
+        let cluster = Cluster::with_faults();
+        let (engine, keys) =
+            (cluster.connect().await, Vec::from_iter((0..32).map(|number| key(&cluster, number))));
+        let mut batch = Batch::new();
+        for key in &keys {
+            batch.put(key.clone(), vec![7; 1 << 10]);
+        }
+        engine.commit(batch).await.unwrap();
+        let expected = loop {
+            let values = engine.get_many(&keys).await.unwrap();
+            if engine.shared().portion.records(true) > keys.len() {
+                break values;
+            }
+        };
+        cluster.admin(&format!("/inject?method=KvBatchGet&count=1000&kind={fault}")).await;
+        let is_read = engine.get_many(&keys).await.inspect(|values| assert_eq!(*values, expected)).is_ok();
+        (is_read, engine.shared().portion.records(true))
+    };
+    // 2.4 s for all of them.
+    let (slow, silent) = tokio::join!(read_despite("trickle&ms=70"), read_despite("stall"));
+    assert!(slow.0 && !silent.0);
+    assert!(silent.1 > 32, "nothing says that they are large");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_scan_that_always_takes_longer_than_a_request_may_gets_to_its_end() {
     let cluster = Cluster::with_faults();
     let engine = cluster.connect().await;
