@@ -557,8 +557,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
         summary: "Split a partition by itself above so many changes a second; 0 is never",
         detail: "Only used with `--engine tikv`, where servers share the partitions: a partition has one server that writes \
                  it. The leader splits the one with the most changes, averaged over some 10 s, between two resources or \
-                 namespaces where about half of the puts lie on each side; at most one in 30 s, and until there are 8 for \
-                 each server. Partitions are never joined again.",
+                 namespaces where about half of the puts lie on each side, if both are still written 10 s later; at most \
+                 one in 30 s, and until there are 8 for each server. Partitions are never joined again.",
         set: |config, value| {
             values::number(value, 0..=SPLIT_ABOVE_MAX).map(|rate| config.split_above.writes_per_sec = rate)
         },

@@ -9,6 +9,7 @@ mod border;
 mod moves;
 mod rates;
 mod reach;
+mod trials;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use super::owners::Table;
 use moves::{Partition, next_moves, weighed};
 use rates::Rates;
 use reach::Reach;
+use trials::Trials;
 
 /// How often it is looked whether something should move.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -116,7 +118,7 @@ impl Balance {
         let assignments = self.store.assignments();
         let mut owners = assignments.owners();
         let mut rests = Rests::default();
-        let (mut rates, mut split_after) = (Rates::default(), Duration::ZERO);
+        let (mut rates, mut trials, mut split_after) = (Rates::default(), Trials::default(), Duration::ZERO);
         let mut reach = Reach::default();
         let mut told = self.store.keys.revision();
         // What it knew while it followed is over.
@@ -132,7 +134,7 @@ impl Balance {
                     let is_held_up = keys.published() < std::mem::replace(&mut told, keys.revision())
                         || self.peers.throttle.is_recovering();
                     if now >= split_after {
-                        split_after = now + self.split_one(&mut rates);
+                        split_after = now + self.split_one(&mut rates, &mut trials);
                     }
                     // An owner that was silent for a moment was in nobody's list then.
                     let owners = owners.borrow().clone();
@@ -186,13 +188,15 @@ impl Balance {
     }
 
     /// Splits a partition if that is due and allowed. Returns the pause before the next look for one.
-    fn split_one(&self, rates: &mut Rates) -> Duration {
+    fn split_one(&self, rates: &mut Rates, trials: &mut Trials) -> Duration {
         // A server alone gains nothing from several logs.
         let servers = 1 + self.owning(self.store.assignments()).len();
         if !self.peers.spreads || servers == 1 {
             return Duration::ZERO;
         }
-        let Some(Due { place, border, because }) = self.split_due(rates) else { return Duration::ZERO };
+        let Some(Due { place, border, because }) = self.split_due(rates, trials) else {
+            return Duration::ZERO;
+        };
         let (writes_per_sec, keys) = (rates.per_sec(place), self.store.keys.keys_of(place));
         if self.store.keys.partition_count() < servers * SPLITS_PER_SERVER_MAX {
             info!(place, writes_per_sec, keys, %border, "a partition is split, because {because}");
@@ -209,15 +213,14 @@ impl Balance {
     }
 
     /// The partition that is written most, or has the most keys, if that is too much for one.
-    fn split_due(&self, rates: &Rates) -> Option<Due> {
+    fn split_due(&self, rates: &Rates, trials: &mut Trials) -> Option<Due> {
         let SplitAbove { writes_per_sec, keys: keys_max } = self.peers.fleet.split_above;
         let keys = &self.store.keys;
         let written = if writes_per_sec > 0 { rates.above(writes_per_sec) } else { Vec::new() };
         // One whose writes go to a single key has none, nor one whose keys only ascend.
-        let by_writes = written.into_iter().find_map(|place| {
-            let border = border::lasting_border(&keys.newest_puts(place, CHANGES_LOOKED_AT))?;
-            Some(Due { place, border, because: "much is written to it" })
-        });
+        let by_writes = trials
+            .passed(&written, self.clock.now(), |place| keys.newest_puts(place, CHANGES_LOOKED_AT))
+            .map(|(place, border)| Due { place, border, because: "much is written to it" });
         if by_writes.is_some() || keys_max == 0 {
             return by_writes;
         }

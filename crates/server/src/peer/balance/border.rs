@@ -11,12 +11,14 @@ const SHARE_MIN_ONE_IN: usize = 4;
 /// ascend, as counters and times do, would all go to the new partition, and then to the next one.
 pub(super) fn lasting_border(changed: &[Bytes]) -> Option<Key> {
     let border = border(changed.to_vec())?;
-    let has_both_sides = |some: &[Bytes]| {
-        let below = some.iter().filter(|key| *key < border.bytes()).count();
-        below.min(some.len() - below) * 2 * SHARE_MIN_ONE_IN >= some.len()
-    };
     let (one_half, other_half) = changed.split_at(changed.len() / 2);
-    (has_both_sides(one_half) && has_both_sides(other_half)).then_some(border)
+    (has_both_sides(&border, one_half) && has_both_sides(&border, other_half)).then_some(border)
+}
+
+/// Whether each side has some of these keys, and half of a fair share at least.
+pub(super) fn has_both_sides(border: &Key, keys: &[Bytes]) -> bool {
+    let below = keys.iter().filter(|key| *key < border.bytes()).count();
+    !keys.is_empty() && below.min(keys.len() - below) * 2 * SHARE_MIN_ONE_IN >= keys.len()
 }
 
 /// The key before which to split a partition that these keys stand for, each as often as it is there: so that both sides
