@@ -217,6 +217,19 @@ mod tests {
     }
 
     #[test]
+    fn the_end_of_a_log_arrives_as_it_is_unless_no_log_can_end_there() {
+        let last = PARTITIONS_MAX as u32;
+        for (partition, slot, can_be) in
+            [(1, 1, true), (last, 9, true), (0, 9, false), (last + 1, 9, false), (1, u64::MAX, false)]
+        {
+            let ends =
+                KnownEnds { through: Revision::new(5), slots: [(PartitionId(partition), Slot(slot))].into() };
+            let arrived = ends_from_wire(wire::KnownEnds::decode(ends_to_wire(&ends)).unwrap());
+            assert_eq!(arrived.ok(), can_be.then_some(ends));
+        }
+    }
+
+    #[test]
     fn a_batch_that_makes_no_sense_is_refused() {
         let batch = |after: i64, revision: i64, at: &[i64]| EventBatch {
             after: Revision::new(after),

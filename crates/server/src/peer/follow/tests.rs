@@ -424,6 +424,16 @@ fn owners_of(partitions: u32) -> FollowResponse {
 }
 
 #[tokio::test]
+async fn where_the_logs_end_is_passed_on() {
+    let all = Follows::new(Revision::FIRST).await;
+    let Subscribed::Feed(mut feed) = all.following.feeds.subscribe(Subscriber::default()) else { panic!() };
+    let ends = wire::KnownEnds { through: 5, slots: [(1, 9)].into() };
+    let item = FollowResponse { ends: Some(ends.clone()), ..Default::default() };
+    assert!(all.following.take(&all.following.store.replica(), item).await.is_ok());
+    assert_eq!(feed.next().now_or_never().unwrap().unwrap().ends, Some(ends.encode_to_vec().into()));
+}
+
+#[tokio::test]
 async fn who_fails_to_read_what_it_has_missed_is_held_up_from_stream_to_stream() {
     let all = Follows::new(Revision::FIRST).await;
     let is_held_up_after = async |item| {
