@@ -4,6 +4,7 @@
 //! this process wants the log waits for it, and has it recalled that way.
 
 mod failures;
+mod returns;
 mod tenure;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use crate::open::KnownEnds;
 use crate::sequencer::Detached;
 use crate::state::Shared;
 use failures::Failures;
+use returns::Returns;
 use tenure::Assigned;
 
 /// The owner of each partition, by its place; none where that is the leader.
@@ -43,6 +45,7 @@ struct Inner {
     members: Mutex<BTreeMap<u128, Member>>,
     /// Who was given partitions in vain.
     failures: Mutex<Failures>,
+    returns: Returns,
 }
 
 /// What is known of a partition.
@@ -86,6 +89,7 @@ impl Assignments {
             office: OnceLock::new(),
             members: Mutex::default(),
             failures: Mutex::default(),
+            returns: Returns::default(),
             shared,
         };
         Assignments { inner: Arc::new(inner) }

@@ -25,6 +25,8 @@ pub(crate) enum Whereabouts {
     Here,
     /// Another process owns it, or is about to, or has it until this one has taken it back.
     Away,
+    /// Given back in order, and at the first try to take it over. Writes wait for that: sent away, they would come again too late.
+    Returning,
     /// Given back to this process while it stops, which takes it back only for who wants it. All changes of its log are in this slot or before.
     Unclaimed(Slot),
     /// Away, and the engine does not let this process take it back, or it leads no more. Nobody waits for it: that may have no end.
@@ -85,13 +87,17 @@ impl SharedLog {
         self.log.clone().lock_owned().await
     }
 
-    /// As [`SharedLog::hold`], unless the partition is away, or goes away meanwhile: `None` then. No owner is told that
-    /// somebody waits.
+    /// As [`SharedLog::hold`], unless the partition is away and not returning, or that comes to be so: `None` then. No owner is
+    /// told that somebody waits.
     pub(crate) async fn hold_unless_away(&self) -> Option<HeldLog> {
         if matches!(*self.whereabouts.borrow(), Whereabouts::Unclaimed(_)) {
             return Box::pin(self.hold(WantedFor::Itself)).await;
         }
-        self.unless(|is| *is != Whereabouts::Here, self.log.clone().lock_owned()).await
+        self.unless(
+            |is| !matches!(is, Whereabouts::Here | Whereabouts::Returning),
+            self.log.clone().lock_owned(),
+        )
+        .await
     }
 
     /// For who holds the log: leaves the partition unclaimed at its `end` until it is `wanted`. `false` when it is `too_late` before.
@@ -107,6 +113,18 @@ impl SharedLog {
             self.set_whereabouts(Whereabouts::Stranded);
         }
         is_wanted
+    }
+
+    /// For who holds the log: the partition is [returning](Whereabouts::Returning) unless `takeover` fails. One that is unclaimed or
+    /// stranded stays so.
+    pub(crate) async fn returning_by<T>(&self, takeover: impl Future<Output = Option<T>>) -> Option<T> {
+        let change = |from, to| self.whereabouts.send_modify(|is| *is = if *is == from { to } else { *is });
+        change(Whereabouts::Away, Whereabouts::Returning);
+        let taken = takeover.await;
+        if taken.is_none() {
+            change(Whereabouts::Returning, Whereabouts::Away);
+        }
+        taken
     }
 
     async fn unless(
@@ -130,7 +148,7 @@ impl SharedLog {
         match *self.whereabouts.borrow() {
             Whereabouts::Here => pen.map(|pen| pen.end().0),
             Whereabouts::Unclaimed(end) => Some(end),
-            Whereabouts::Away | Whereabouts::Stranded => None,
+            Whereabouts::Away | Whereabouts::Returning | Whereabouts::Stranded => None,
         }
     }
 

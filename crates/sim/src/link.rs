@@ -266,7 +266,11 @@ async fn shuffle(host: &Host, assignments: &Assignments, (leader, member): (Inca
         let count = assignments.owners().borrow().len();
         let place = world.below(count as u64) as usize;
         let owner = world.chance(900).then_some(member);
-        assignments.assign(place, owner);
+        // At times all come back at once, as from an owner that stops.
+        let places = if owner.is_none() && world.chance(500) { 0..count } else { place..place + 1 };
+        for place in places {
+            assignments.assign(place, owner);
+        }
         world.linger(SHUFFLE_AFTER_MAX).await;
     }
 }

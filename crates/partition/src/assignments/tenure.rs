@@ -120,7 +120,7 @@ impl Assigned {
         if stops && has_left_nothing && !shared_log.leave_until(last, wanted, &office.term_ended).await {
             return Ok(());
         }
-        taking_back.run((&shared_log, log), open, has_left_nothing).await
+        taking_back.run((&shared_log, log), open, has_left_nothing.then_some(last)).await
     }
 
     /// Serves the owner until it has given the partition back, or cannot be waited for.

@@ -1,9 +1,10 @@
 //! How a process becomes the owner: the leader after a [vacancy](super::vacancy), of user keys by being the
 //! leader; and how it shows that it is there.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Cancelled, PlantedBug, Shutdown, is_planted};
+use base::{Cancelled, PlantedBug, Shutdown, before, is_planted};
 use engine::{Batch, BatchClass, CommitError, ReadError, Write};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -13,7 +14,7 @@ use model::Revision;
 use tokio::sync::{Mutex, oneshot};
 use tracing::{debug, info};
 
-use super::ends::KnownEnds;
+use super::ends::{Ends, KnownEnds};
 use super::{OpenFailure, Opening};
 use crate::error::ReadFailure;
 use crate::log_writer::{AppendError, LogWriter};
@@ -36,11 +37,21 @@ const AGAIN_AFTER: Duration = Duration::from_millis(20);
 const ENDS_AT_ONCE_MAX: usize = 64;
 /// About what it takes to scan for the ends of a thousand logs, and a twelfth of the time that a lock lives.
 const LOOKS_SUSPECT_LOCK_AFTER: Duration = Duration::from_millis(250);
+/// A look at several logs is given up after this while others are being written: most likely one of them holds up the rest.
+const SHARED_LOOK_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// A partition that this process has taken over.
 pub(crate) struct Taken {
     pub(crate) slot: Slot,
     pub(crate) record: LogRecord,
+}
+
+impl Taken {
+    /// Whether a second look has found it to be the newest slot (R4).
+    fn is_end_of(&self, partition: PartitionId, confirmed: &Ends) -> bool {
+        confirmed.get(&partition).is_some_and(|(_, record)| *record == self.record)
+            || is_planted(PlantedBug::NoSecondLook)
+    }
 }
 
 /// The system partition, when this process has taken it over.
@@ -210,24 +221,13 @@ impl Opening {
             .iter()
             .filter_map(|(partition, _, takeover)| Some((*partition, takeover.as_ref()?)))
             .collect();
-        // Once, whatever comes of it: each further try would lock the sound logs again while it waits for one that is not.
-        let offers = join_all(takeovers.chunks(ENDS_AT_ONCE_MAX).map(|together| self.offer(together))).await;
-        for error in offers.into_iter().filter_map(Result::err) {
-            debug!(%error, "some logs are not taken over together");
-        }
-        // What has come behind the first looks was not published before them, and so not compacted.
-        let slots = takeovers.iter().map(|(partition, taken)| (*partition, taken.slot)).collect();
-        let offered = KnownEnds { through: compacted, slots };
+        let offered = self.offer_all(&takeovers, compacted).await;
         let confirmed =
             &self.read_past_locks(LOOKS_SUSPECT_LOCK_AFTER, self.confirm_ends(&offered).map(Ok)).await?;
         let failed = &Shutdown::new();
         // Each finds that its takeover is the newest slot (R4), or writes it by itself.
         let take_over = |(partition, last, offered): (_, _, Option<Taken>)| async move {
-            let is_newest = |offered: &Taken| {
-                confirmed.get(&partition).is_some_and(|(_, record)| *record == offered.record)
-                    || is_planted(PlantedBug::NoSecondLook)
-            };
-            if let Some(offered) = offered.filter(is_newest) {
+            if let Some(offered) = offered.filter(|offered| offered.is_end_of(partition, confirmed)) {
                 return Ok((partition, offered));
             }
             let taken = self.patiently(|| self.take_over(partition, last, epoch)).await;
@@ -237,6 +237,45 @@ impl Opening {
         let ends = stream::iter(ends).take_until(failed.begun());
         let taken: Vec<_> = ends.map(take_over).buffered(ENDS_AT_ONCE_MAX).collect().await;
         taken.into_iter().collect()
+    }
+
+    /// Takes those logs over that end as is `known`, each at its epoch, with one try and no scan. History is compacted `known.through` at least.
+    ///
+    /// The others are left out, and may have their takeover nevertheless: [`Opening::take_over`] finds that.
+    pub(crate) async fn take_over_known(
+        &self,
+        known: &KnownEnds,
+        epochs: &BTreeMap<PartitionId, Epoch>,
+    ) -> BTreeMap<PartitionId, Taken> {
+        let behind = |(partition, end): (_, (Slot, LogRecord))| {
+            // R2.
+            let epoch = epochs.get(&partition).filter(|epoch| end.1.epoch < **epoch)?;
+            Some((partition, self.behind(end, *epoch)))
+        };
+        let mut taken: BTreeMap<_, _> =
+            self.confirm_ends_soon(known).await.into_iter().filter_map(behind).collect();
+        let takeovers = Vec::from_iter(taken.iter().map(|(partition, taken)| (*partition, taken)));
+        let offered = self.offer_all(&takeovers, known.through).await;
+        let confirmed = self.confirm_ends_soon(&offered).await;
+        taken.retain(|partition, taken| taken.is_end_of(*partition, &confirmed));
+        taken
+    }
+
+    async fn confirm_ends_soon(&self, known: &KnownEnds) -> Ends {
+        let clock = self.world.clock.as_ref();
+        before(clock, clock.now() + SHARED_LOOK_TIME_MAX, self.confirm_ends(known)).await.unwrap_or_default()
+    }
+
+    /// Offers many with one commit. Answers where the logs end if that has worked; history was `compacted` so far before the first looks.
+    async fn offer_all(&self, takeovers: &[(PartitionId, &Taken)], compacted: Revision) -> KnownEnds {
+        // Once, whatever comes of it: each further try would lock the sound logs again while it waits for one that is not.
+        let offers = join_all(takeovers.chunks(ENDS_AT_ONCE_MAX).map(|together| self.offer(together))).await;
+        for error in offers.into_iter().filter_map(Result::err) {
+            debug!(%error, "some logs are not taken over together");
+        }
+        // What has come behind the first looks was not published before them, and so not compacted.
+        let slots = takeovers.iter().map(|(partition, taken)| (*partition, taken.slot)).collect();
+        KnownEnds { through: compacted, slots }
     }
 
     /// The newest slot of each log, and the takeover that would follow it, unless the log has `epoch` or a later one (R2).

@@ -19,6 +19,7 @@ mod owners;
 mod ownership;
 mod partitions;
 mod replica;
+mod returns;
 mod settling;
 mod splits;
 mod steps;

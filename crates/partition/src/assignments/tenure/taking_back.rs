@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use base::{Failure, PlantedBug, is_planted};
 use layout::log::{Epoch, PartitionId, Slot};
-use model::Event;
+use model::{Event, Revision};
 use tracing::{info, warn};
 
 use super::{Open, QUICK_TIME_MAX};
 use crate::assignments::Assignments;
+use crate::assignments::returns::Returned;
 use crate::error::ReadFailure;
 use crate::log_writer::LogWriter;
 use crate::office::Office;
@@ -31,16 +32,16 @@ pub(super) struct TakingBack<'a> {
 }
 
 impl TakingBack<'_> {
-    /// Puts a new pen into `log`. The owner `has_left_nothing` where it has given the partition back in order.
+    /// Puts a new pen into `log`. Its `end` is known where the owner has given the partition back in order, and has left nothing undone.
     pub(super) async fn run(
         &self,
         (shared_log, mut log): (&SharedLog, HeldLog),
         open: Open,
-        has_left_nothing: bool,
+        end: Option<Slot>,
     ) -> Result<(), Failure> {
         let taken_back = tokio::select! {
             biased;
-            taken_back = self.take_back(open, has_left_nothing) => taken_back,
+            taken_back = self.take_back(shared_log, open, end) => taken_back,
             never = strand_when_late(self.office, shared_log) => match never {},
         };
         match taken_back {
@@ -67,24 +68,18 @@ impl TakingBack<'_> {
     }
 
     /// Takes the log over again, and finds in it what the owner has not told: nothing of it can follow any more.
-    async fn take_back(&self, open: Open, has_left_nothing: bool) -> Result<LogWriter, Failure> {
+    async fn take_back(&self, log: &SharedLog, open: Open, end: Option<Slot>) -> Result<LogWriter, Failure> {
         let failed = |reason: String| Failure { task: "assignment", reason };
-        let clock = &self.office.opening.world.clock;
         let was_writing = !open.numbers.is_empty();
-        let mut may_be_locked = !has_left_nothing;
         // One for all tries, which may go on for days: a term has only so many, and each takeover stays in the log for ever.
         let epoch =
             self.next_epoch().ok_or_else(|| failed("a partition has changed hands too often".to_owned()))?;
-        let (taken, events) = loop {
-            match self.take_over(&open, epoch, may_be_locked).await {
-                Ok(taken) => break taken,
-                Err(error) if error.may_pass() => {
-                    warn!(partition = self.partition.0, %error, "a partition is not taken back yet")
-                }
-                Err(failure) => return Err(failed(failure.to_string())),
-            }
-            may_be_locked = true;
-            clock.sleep(AGAIN_AFTER).await;
+        let (taken, events) = match self.with_others(log, end, epoch).await {
+            Some(taken) => (taken, Vec::new()),
+            None => self
+                .alone(&open, epoch, end.is_none())
+                .await
+                .map_err(|failure| failed(failure.to_string()))?,
         };
         let events = if is_planted(PlantedBug::TakenBackUnread) { Vec::new() } else { events };
         info!(partition = self.partition.0, "the leader has a partition again");
@@ -95,6 +90,33 @@ impl TakingBack<'_> {
             self.office.opening.settle_keys(&range, QUICK_TIME_MAX).await;
         }
         Ok(self.office.opening.pen(self.partition, &taken))
+    }
+
+    /// The short way, for a log whose `end` is known.
+    async fn with_others(&self, log: &SharedLog, end: Option<Slot>, epoch: Epoch) -> Option<Taken> {
+        let returned = Returned { partition: self.partition, end: end?, epoch };
+        let inner = &self.assignments.inner;
+        let compacted = inner.shared.compacted().unwrap_or(Revision::NONE);
+        log.returning_by(inner.returns.take_over(&self.office.opening, returned, compacted)).await
+    }
+
+    /// Tries for as long as that may help.
+    async fn alone(
+        &self,
+        open: &Open,
+        epoch: Epoch,
+        mut may_be_locked: bool,
+    ) -> Result<(Taken, Vec<Arc<Event>>), OpenFailure> {
+        loop {
+            match self.take_over(open, epoch, may_be_locked).await {
+                Err(error) if error.may_pass() => {
+                    warn!(partition = self.partition.0, %error, "a partition is not taken back yet")
+                }
+                done => return done,
+            }
+            may_be_locked = true;
+            self.office.opening.world.clock.sleep(AGAIN_AFTER).await;
+        }
     }
 
     /// One try. Answers also what the owner has written and not told.
