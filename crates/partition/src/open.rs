@@ -291,12 +291,21 @@ impl Store {
         }
     }
 
-    /// Whether what the leader has published by now arrives here within `time_max`. It may take some seconds to find out that it
-    /// does not.
+    /// Whether what the leader has published by now arrives here within `time_max`, at one of two tries in a row. It may take some
+    /// seconds to find out that it does not.
     pub async fn keeps_up(&self, time_max: Duration) -> bool {
         let clock = &self.ownership.opening.world.clock;
-        let late = clock.now() + time_max;
-        self.keys.confirm().await.is_ok() && clock.now() <= late && !self.replica.is_behind()
+        // A leader that stands still most of the time needs others most. Right after its answer it runs; after a pause, perhaps never.
+        for _ in 0..2 {
+            let late = clock.now() + time_max;
+            if self.keys.confirm().await.is_err() {
+                return false;
+            }
+            if clock.now() <= late {
+                return !self.replica.is_behind();
+            }
+        }
+        false
     }
 
     /// For how long this process has known of a published revision that it does not show, as that changes: in steps of half a second, up to

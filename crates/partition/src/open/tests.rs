@@ -633,3 +633,25 @@ async fn a_read_waits_for_nothing_that_is_acknowledged_while_the_lease_is_looked
         earlier.release();
     });
 }
+
+/// A leader that takes so many milliseconds for each of its next answers.
+struct Halting(ManualClock, parking_lot::Mutex<std::array::IntoIter<u64, 3>>);
+
+#[async_trait]
+impl Authority for Halting {
+    async fn confirm(&self) -> Result<Confirmed, NotConfirmed> {
+        self.0.advance(Duration::from_millis(self.1.lock().next().unwrap()));
+        Ok(Confirmed { revision: Revision::FIRST, compacted: None })
+    }
+}
+
+#[tokio::test]
+async fn a_pause_of_the_leader_is_not_taken_for_lag_of_who_follows() {
+    for (answers, keeps_up) in [([1, 600, 600], true), ([600, 1, 600], true), ([600, 600, 1], false)] {
+        let engine = Arc::<Troubled>::default();
+        let _leader = leader_on(engine.clone(), Some(LEASE)).await;
+        let (store, _candidate) = Store::join(engine.world(2), leased(), Presence::default()).await.unwrap();
+        store.ask_through(Arc::new(Halting(engine.clock.clone(), answers.into_iter().into())));
+        assert_eq!(store.keeps_up(Duration::from_millis(500)).await, keeps_up, "{answers:?}");
+    }
+}
