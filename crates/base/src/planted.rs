@@ -55,7 +55,7 @@ pub enum PlantedBug {
     FencesTrimmed,
     /// R8: TiKV is told to forget old transactions whose locks are still there.
     CollectsOverLocks,
-    /// R8: a snapshot is read however old it is.
+    /// R8: a snapshot is read whatever TiKV has collected since.
     SnapshotOfAnyAge,
     /// R9: a transaction without a clear answer is rolled back, though its commit request may have left.
     RollbackAfterCommit,

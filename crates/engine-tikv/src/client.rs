@@ -81,7 +81,7 @@ impl Client {
             // Stores may refuse a certificate that PD takes, while the old connections with them work.
             let read = async {
                 let now = made.client.current_timestamp().await?;
-                view(&made.client, &now).get(config.service.clone()).await
+                view(&made.client, &now).get("orlop".to_owned()).await
             };
             timeout(READ_TIME_MAX, read)
                 .await

@@ -17,16 +17,13 @@ pub struct Config {
     pub pd_members: PdMembers,
     /// The files for TLS to PD and TiKV; without them everything is sent in the clear.
     pub tls: Option<Tls>,
-    /// For how long old versions are kept. A snapshot can be read for half of it.
+    /// For how long old versions are kept. Those of a snapshot that is being read are kept for longer.
     pub gc_lifetime: Duration,
     /// Who moves the cluster's safe point.
     pub collecting: Collecting,
     /// The name under which PD keeps how far this store allows others to collect. One for each store on a cluster.
-    pub service: String,
-    /// Whether no other engine has that name, as of a command: then what is kept under it ends with this engine and its
-    /// snapshots, and a minute after the last read where the process was killed. The last of them that is dropped waits for
-    /// that, for as long as one request may take.
-    pub releases_service: bool,
+    /// None for a command, which needs nothing but what its snapshots hold themselves.
+    pub service: Option<String>,
     /// The largest message that is taken from TiKV: above the largest record.
     pub message_bytes_max: usize,
     /// What deadlines and pauses go by. The timers of `tikv-client` are its own.
@@ -76,10 +73,10 @@ pub enum ConfigError {
     Tls(String),
 }
 
-/// A [`Config::service`] for `who` with the store under `prefix`. PD takes that for a path and cleans it: unescaped, `blue` and
+/// A [`Config::service`] for the store under `prefix`. PD takes that for a path and cleans it: unescaped, `blue` and
 /// `blue/` would be one service, and each store would give up what the other one needs.
-pub fn service_of(who: &str, prefix: &str) -> String {
-    format!("{who}/{}", prefix.replace('%', "%25").replace('/', "%2F").replace('.', "%2E"))
+pub fn service_of(prefix: &str) -> String {
+    format!("orlop/{}", prefix.replace('%', "%25").replace('/', "%2F").replace('.', "%2E"))
 }
 
 impl Config {
@@ -91,8 +88,7 @@ impl Config {
             tls: None,
             gc_lifetime: Duration::from_secs(600),
             collecting: Collecting::Here,
-            service: "orlop".to_owned(),
-            releases_service: false,
+            service: Some("orlop".to_owned()),
             message_bytes_max: MESSAGE_BYTES_MAX,
             clock: Arc::new(SystemClock),
         }

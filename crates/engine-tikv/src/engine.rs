@@ -86,7 +86,7 @@ impl TikvEngine {
         self
     }
 
-    /// Lets the cluster forget what no snapshot of an allowed age can show: settles every lock below the safe point,
+    /// Lets the cluster forget what nobody reads any more: settles every lock below the safe point,
     /// in all keys of the cluster, and then moves it, to `safe_point` at most. It never passes what any service on the
     /// cluster holds on to, nor this store's lifetime of old versions.
     ///
@@ -162,7 +162,9 @@ impl Engine for TikvEngine {
         if pieces <= 1 || crate::cursor::is_empty(&range) {
             return Ok(Vec::new());
         }
-        self.shared.ask_for_regions(|| self.shared.regions.cut(&self.shared.pd, &range, pieces)).await
+        self.shared
+            .ask_pd("where regions end", || self.shared.regions.cut(&self.shared.pd, &range, pieces))
+            .await
     }
 
     /// PD's, to the millisecond.

@@ -11,8 +11,7 @@
 //!   primary key was looked at after it had been settled for ever;
 //! - a transaction is rolled back after every certain failure, and never while it may have been committed: that would
 //!   tear it;
-//! - a snapshot that is older than half the time for which old versions are kept fails, by PD's clock and not by the
-//!   machine's. It never misses keys;
+//! - the versions that a snapshot shows are kept while it is read. Where they were collected nevertheless it fails, and never misses keys;
 //! - a lock whose owner is gone holds nobody up for longer than it lives.
 //!
 //! Its tests need a TiKV cluster, and are behind the feature `cluster-tests`: `cargo xtask test --only unit`.
@@ -34,6 +33,7 @@ mod read;
 mod readers;
 mod region_map;
 mod regions;
+mod retention;
 mod retry;
 mod scan;
 mod shared;

@@ -1,21 +1,18 @@
 //! Reading at a timestamp, and reading again while that can help.
 
 use std::future::Future;
-use std::sync::atomic::Ordering;
 
-use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{KeySpan, ReadError};
 use tikv_client::backoff::OPTIMISTIC_BACKOFF;
 use tikv_client::{
-    Backoff, CheckLevel, Error, RetryOptions, Snapshot, Timestamp, TimestampExt, TransactionClient,
-    TransactionOptions,
+    Backoff, CheckLevel, Error, RetryOptions, Snapshot, Timestamp, TransactionClient, TransactionOptions,
 };
 
 use crate::cursor::alone;
 use crate::error::{is_about_locks, is_too_large, text};
 use crate::limits::READ_TIME_MAX;
-use crate::shared::{Shared, age};
+use crate::shared::Shared;
 use crate::transaction::{Lane, Records};
 use crate::young_locks::read_patiently;
 
@@ -59,23 +56,6 @@ pub(crate) fn view_with(client: &TransactionClient, at: &Timestamp, for_locks: B
 }
 
 impl Shared {
-    /// Fails unless old versions of the time `at` are still kept, now that the answer is here. By PD's clock: the
-    /// machine's may have stood still with the machine.
-    pub(crate) async fn check_age(&self, at: &Timestamp) -> Result<(), ReadError> {
-        let now = self.timestamp().await.map_err(ReadError::Unavailable)?;
-        self.hold_for_longer(at, &now).await?;
-        let (age, age_max) = (age(at, &now), self.config.gc_lifetime / 2);
-        if age > age_max && !is_planted(PlantedBug::SnapshotOfAnyAge) {
-            let reason = format!("the snapshot is {age:?} old, and can be read for {age_max:?}");
-            return Err(ReadError::Unavailable(reason));
-        }
-        if at.version() < self.held_from.load(Ordering::Acquire) {
-            let reason = "the snapshot is older than what the cluster has kept".to_owned();
-            return Err(ReadError::Unavailable(reason));
-        }
-        Ok(())
-    }
-
     /// The value of one key.
     pub(crate) async fn read_key(&self, at: &Timestamp, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         let get = |mut view: Snapshot| async move { view.get(key.to_vec()).await };

@@ -9,7 +9,7 @@ use tracing::warn;
 use crate::client::with_request_time;
 use crate::cursor::Cursor;
 use crate::error::{is_too_large, text};
-use crate::limits::{READ_TIME_MAX, READ_WIDTH_MAX, REQUEST_TIME_MAX, SLOW_SCAN_TIME_MAX};
+use crate::limits::{READ_WIDTH_MAX, REQUEST_TIME_MAX, SLOW_SCAN_TIME_MAX};
 use crate::locks::span_range;
 use crate::pd::HIGHEST_KEY;
 use crate::portion::grown;
@@ -120,26 +120,8 @@ impl Shared {
         span: &KeySpan,
         direction: Direction,
     ) -> Result<KeySpan, ReadError> {
-        self.ask_for_regions(|| self.regions.first_piece(&self.pd, &*self.config.clock, span, direction))
-            .await
-    }
-
-    /// Asks PD where regions end, for as long as a read tries.
-    pub(crate) async fn ask_for_regions<T, E: ToString, F: Future<Output = Result<T, E>>>(
-        &self,
-        ask: impl Fn() -> F,
-    ) -> Result<T, ReadError> {
-        let mut tries = self.tries(READ_TIME_MAX);
-        loop {
-            let reason = match tries.run(ask()).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "PD did not say in time where regions end".to_owned(),
-            };
-            if !tries.again().await {
-                return Err(ReadError::Unavailable(reason));
-            }
-        }
+        let ask = || self.regions.first_piece(&self.pd, &*self.config.clock, span, direction);
+        self.ask_pd("where regions end", ask).await
     }
 
     /// Reads the near end of a piece.

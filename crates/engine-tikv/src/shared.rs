@@ -40,10 +40,6 @@ pub(crate) struct Shared {
     pub(crate) slow_scans: Semaphore,
     /// Bytes of keys and values that this process has committed.
     pub(crate) written_bytes: AtomicU64,
-    /// Versions below this timestamp may be missing, also where their lifetime is not over.
-    pub(crate) held_from: AtomicU64,
-    /// When the cluster was told last what this store needs, as a timestamp.
-    pub(crate) held_at: AtomicU64,
     closed: AtomicBool,
 }
 
@@ -63,8 +59,6 @@ impl Shared {
             unreached: Unreached::default(),
             slow_scans: Semaphore::new(SLOW_SCANS_MAX),
             written_bytes: AtomicU64::new(0),
-            held_from: AtomicU64::new(0),
-            held_at: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }
     }
@@ -118,6 +112,25 @@ impl Shared {
     /// One try, begun at `since`, took too long: it may be one that connects with a store, or asks a PD, that is not there any more.
     pub(crate) async fn took_too_long(&self, tries: &Tries<'_>, since: Duration) {
         let _ = tries.run(self.client.renew(&self.config, since)).await;
+    }
+
+    /// Asks PD for `what`, for as long as a read tries.
+    pub(crate) async fn ask_pd<T, E: ToString, F: Future<Output = Result<T, E>>>(
+        &self,
+        what: &str,
+        ask: impl Fn() -> F,
+    ) -> Result<T, ReadError> {
+        let mut tries = self.tries(READ_TIME_MAX);
+        loop {
+            let reason = match tries.run(ask()).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => format!("PD did not say in time {what}"),
+            };
+            if !tries.again().await {
+                return Err(ReadError::Unavailable(reason));
+            }
+        }
     }
 
     /// [`Shared::timestamp`] for who only reads: it may be that of others too.

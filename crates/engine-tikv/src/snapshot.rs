@@ -10,22 +10,28 @@ use tikv_client::Timestamp;
 use crate::cursor::Cursor;
 use crate::limits::{PORTION_RECORDS_MIN, READ_WIDTH_MAX, REQUEST_TIME_MAX};
 use crate::read::Failed;
+use crate::retention::Retention;
 use crate::shared::Shared;
 use crate::transaction::{Lane, Records};
 
-/// The records as they were at a timestamp. Holds nothing on the cluster: after half of the time for which old versions
-/// are kept, it fails.
+/// The records as they were at a timestamp. Only one that is read for long holds anything on the cluster: see [`Retention`].
 #[derive(Clone)]
 pub(crate) struct TikvSnapshot {
     shared: Arc<Shared>,
     at: Timestamp,
+    retention: Arc<Retention>,
 }
 
 impl TikvSnapshot {
     /// Of everything that was committed before the call.
     pub(crate) async fn present(shared: Arc<Shared>) -> Result<TikvSnapshot, ReadError> {
         let at = shared.now().await?;
-        Ok(TikvSnapshot { shared, at })
+        Ok(TikvSnapshot { shared, at, retention: Arc::default() })
+    }
+
+    /// Whether what was just read is all that there was.
+    async fn confirm(&self) -> Result<(), ReadError> {
+        self.retention.confirm(&self.shared, &self.at).await
     }
 
     /// The values of records that never change. One that is found is right however old the snapshot has become, so PD is asked
@@ -37,7 +43,7 @@ impl TikvSnapshot {
     ) -> Result<Vec<Option<Bytes>>, ReadError> {
         let values = self.values_of(keys, lane).await?;
         if values.iter().any(Option::is_none) {
-            self.shared.check_age(&self.at).await?;
+            self.confirm().await?;
         }
         Ok(values)
     }
@@ -106,12 +112,12 @@ impl TikvSnapshot {
 #[async_trait]
 impl Snapshot for TikvSnapshot {
     async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        let (TikvSnapshot { shared, at }, key) = (self.clone(), key.to_vec());
+        let (snapshot, key) = (self.clone(), key.to_vec());
         self.shared
             .readers
             .carry_out(async move {
-                let value = shared.read_key(&at, &key).await?;
-                shared.check_age(&at).await?;
+                let value = snapshot.shared.read_key(&snapshot.at, &key).await?;
+                snapshot.confirm().await?;
                 Ok(value)
             })
             .await
@@ -123,20 +129,19 @@ impl Snapshot for TikvSnapshot {
             .readers
             .carry_out(async move {
                 let values = snapshot.values_of(&keys, Lane::Normal).await?;
-                snapshot.shared.check_age(&snapshot.at).await?;
+                snapshot.confirm().await?;
                 Ok(values)
             })
             .await
     }
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
-        let (TikvSnapshot { shared, at }, mut cursor, values) =
-            (self.clone(), Cursor::new(scan), scan.values);
+        let (snapshot, mut cursor, values) = (self.clone(), Cursor::new(scan), scan.values);
         self.shared
             .readers
             .carry_out(async move {
-                shared.fill(&at, &mut cursor, values).await?;
-                shared.check_age(&at).await?;
+                snapshot.shared.fill(&snapshot.at, &mut cursor, values).await?;
+                snapshot.confirm().await?;
                 Ok(cursor.finish())
             })
             .await

@@ -19,6 +19,7 @@ mod prefixed;
 mod prepared;
 mod pressure;
 mod reads;
+mod retention;
 mod standstill;
 mod tls;
 mod upkeep;

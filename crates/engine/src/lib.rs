@@ -35,7 +35,8 @@ pub use scan::{Direction, KeySpan, Pages, Scan, ScanPage, successor};
 pub trait Engine: Send + Sync + 'static {
     /// A consistent view of all batches that are durable now, at least those acknowledged before the call.
     ///
-    /// A view pins what it shows: hold it for seconds, not longer.
+    /// A view pins what it shows: nothing that is replaced meanwhile gives its space back. One that is not read for half a minute
+    /// may fail from then on.
     async fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError>;
 
     /// The values of `keys`, in their order, each as of a moment of its own between the call and its end. For records that

@@ -115,7 +115,7 @@ impl Cluster {
     pub(super) fn config(&self) -> Config {
         // Other users need their old versions.
         let collecting = if self.server.is_shared { Collecting::Elsewhere } else { Collecting::Here };
-        Config { service: self.prefix.clone(), collecting, ..Config::new(vec![self.pd.clone()]) }
+        Config { service: Some(self.prefix.clone()), collecting, ..Config::new(vec![self.pd.clone()]) }
     }
 
     /// An engine of its own on the cluster. It sees all keys.

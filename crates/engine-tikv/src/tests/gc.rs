@@ -4,11 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{Batch, Direction, Engine, KeySpan, ReadError, Scan};
+use engine::{Batch, Engine};
 use tikv_client::TimestampExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of, values};
-use crate::transaction::Lane;
 use crate::{Collecting, Config, service_of};
 
 const LIFETIME: Duration = Duration::from_secs(100);
@@ -17,55 +16,10 @@ fn config(cluster: &Cluster) -> Config {
     Config { gc_lifetime: LIFETIME, ..cluster.config() }
 }
 
-fn put(cluster: &Cluster, key: &str, value: &'static str) -> Batch {
+pub(super) fn put(cluster: &Cluster, key: &str, value: &'static str) -> Batch {
     let mut batch = Batch::new();
     batch.put(cluster.key(key), value);
     batch
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_of_more_than_half_the_lifetime_fails_instead_of_missing_keys() {
-    let Some(cluster) = Cluster::with_own_clock() else { return };
-    let engine = cluster.connect_with(config(&cluster)).await;
-    engine.commit(put(&cluster, "a", "old")).await.unwrap();
-    let snapshot = engine.snapshot().await.unwrap();
-    engine.commit(put(&cluster, "a", "new")).await.unwrap();
-    cluster.admin("/advance?ms=40000").await;
-    assert_eq!(snapshot.get(&cluster.key("a")).await, Ok(Some("old".into())));
-    cluster.admin("/advance?ms=11000").await;
-    let scan = Scan {
-        span: KeySpan { start: cluster.key(""), end: None },
-        direction: Direction::Forward,
-        records_max: 10,
-        bytes_max: 1_000,
-        values: true,
-    };
-    let too_old = [
-        snapshot.get(&cluster.key("a")).await.map(drop),
-        snapshot.get_many(&[cluster.key("a")]).await.map(drop),
-        snapshot.scan(&scan).await.map(drop),
-    ];
-    for answer in too_old {
-        assert!(
-            matches!(&answer, Err(ReadError::Unavailable(why)) if why.contains("can be read for 50s")),
-            "{answer:?}"
-        );
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn who_slept_over_a_read_of_unchanging_records_believes_what_is_found_and_no_absence() {
-    let Some(cluster) = Cluster::with_own_clock() else { return };
-    let engine = cluster.connect_with(config(&cluster)).await;
-    engine.commit(put(&cluster, "a", "for ever")).await.unwrap();
-    let snapshot = engine.present().await.unwrap();
-    cluster.admin("/advance?ms=51000").await;
-    assert_eq!(
-        snapshot.get_unchanging(&[cluster.key("a")], Lane::Normal).await,
-        Ok(vec![Some("for ever".into())])
-    );
-    let with_absent = snapshot.get_unchanging(&[cluster.key("a"), cluster.key("b")], Lane::Normal).await;
-    assert!(matches!(with_absent, Err(ReadError::Unavailable(_))), "{with_absent:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,39 +89,6 @@ async fn who_slept_over_a_collection_between_two_locks_does_not_commit_half_a_ba
     assert_eq!(values(&sleeper, &[&slot, &record]).await, [Some("slot".into()), Some("1".into())]);
 }
 
-/// All servers of a store are one service to PD, which keeps what was said last.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_long_read_fails_instead_of_missing_keys_when_a_server_with_a_shorter_lifetime_has_collected() {
-    let Some(cluster) = Cluster::with_own_clock() else { return };
-    let engine = cluster.connect_with(Config { gc_lifetime: LIFETIME * 10, ..config(&cluster) }).await;
-    engine.commit(put(&cluster, "a", "old")).await.unwrap();
-    let snapshot = engine.snapshot().await.unwrap();
-    engine.commit(put(&cluster, "a", "new")).await.unwrap();
-    cluster.admin("/advance?ms=120000").await;
-    assert_eq!(snapshot.get(&cluster.key("a")).await, Ok(Some("old".into())));
-    cluster.connect_with(config(&cluster)).await.reclaim().await.unwrap();
-    cluster.admin("/collected").await;
-    let too_old = ReadError::Unavailable("the snapshot is older than what the cluster has kept".to_owned());
-    assert_eq!(snapshot.get(&cluster.key("a")).await, Err(too_old));
-}
-
-/// As `KVStore.GC` of TiKV's client for Go does, and `gc` of `tikv-client`.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_long_read_fails_instead_of_missing_keys_when_somebody_has_collected_who_heeds_no_service() {
-    let Some(cluster) = Cluster::with_own_clock() else { return };
-    let engine = cluster.connect_with(Config { gc_lifetime: LIFETIME * 10, ..config(&cluster) }).await;
-    engine.commit(put(&cluster, "a", "old")).await.unwrap();
-    let snapshot = engine.snapshot().await.unwrap();
-    engine.commit(put(&cluster, "a", "new")).await.unwrap();
-    let replaced = engine.shared().timestamp().await.unwrap();
-    cluster.admin("/advance?ms=120000").await;
-    engine.shared().pd.move_safe_point(replaced.version()).await.unwrap();
-    cluster.admin("/collected").await;
-    let too_old = ReadError::Unavailable("the snapshot is older than what the cluster has kept".to_owned());
-    assert_eq!(snapshot.get(&cluster.key("a")).await, Err(too_old));
-    assert_eq!(values(&engine, &[&cluster.key("a")]).await, [Some("new".into())]);
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_longer_lifetime_is_no_reason_to_fail() {
     let Some(cluster) = Cluster::with_own_clock() else { return };
@@ -186,7 +107,7 @@ async fn who_would_collect_less_than_another_store_does_not_fail() {
     let Some(cluster) = Cluster::with_own_clock() else { return };
     cluster.admin("/pd9").await;
     let store = async |service: &str| {
-        let service = service.to_owned();
+        let service = Some(service.to_owned());
         cluster.connect_with(Config { service, ..config(&cluster) }).await
     };
     let (blue, green) = (store("blue").await, store("green").await);
@@ -210,7 +131,7 @@ async fn who_would_collect_less_than_another_store_does_not_fail() {
 async fn stores_whose_prefixes_are_the_same_path_each_keep_what_they_need() {
     let Some(cluster) = Cluster::with_own_clock() else { return };
     let store = async |prefix: &str| {
-        cluster.connect_with(Config { service: service_of("orlop", prefix), ..config(&cluster) }).await
+        cluster.connect_with(Config { service: Some(service_of(prefix)), ..config(&cluster) }).await
     };
     let (_waits, collects) = (store("blue").await, store("./blue/").await);
     cluster.admin("/advance?ms=200000").await;
@@ -230,54 +151,13 @@ async fn what_another_service_holds_on_to_is_kept() {
     assert_eq!(collected.held_by.as_deref(), Some("backup"));
 }
 
-fn config_of_command(cluster: &Cluster) -> Config {
-    Config {
-        service: "command".to_owned(),
-        releases_service: true,
-        collecting: Collecting::Elsewhere,
-        ..config(cluster)
-    }
-}
-
-/// `orlop migrate` can go on for days.
-#[tokio::test(flavor = "multi_thread")]
-async fn what_a_command_needs_is_kept_as_long_as_it_reads_and_not_for_long_when_it_was_killed() {
-    let Some(cluster) = Cluster::with_own_clock() else { return };
-    let engine = cluster.connect_with(config(&cluster)).await;
-    let command = cluster.connect_with(config_of_command(&cluster)).await;
-    let held_by = async || engine.advance_gc(u64::MAX >> 1).await.unwrap().held_by;
-    for minute in 0..10 {
-        cluster.admin("/advance?ms=50000").await;
-        values(&command, &[&cluster.key("a")]).await;
-        cluster.admin("/advance?ms=10000").await;
-        assert_eq!(held_by().await.as_deref(), Some("command"), "after {minute} minutes");
-    }
-    // One that was killed says nothing more, and releases nothing.
-    cluster.admin("/advance?ms=60000").await;
-    assert_eq!(held_by().await, None);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn what_a_command_held_on_to_is_let_go_with_its_last_snapshot() {
-    let Some(cluster) = Cluster::with_own_clock() else { return };
-    let engine = cluster.connect_with(config(&cluster)).await;
-    let command = cluster.connect_with(config_of_command(&cluster)).await;
-    let snapshot = command.snapshot().await.unwrap();
-    drop(command);
-    cluster.admin("/advance?ms=10000").await;
-    let held_by = async || engine.advance_gc(u64::MAX >> 1).await.unwrap().held_by;
-    assert_eq!(held_by().await.as_deref(), Some("command"));
-    drop(snapshot);
-    assert_eq!(held_by().await, None);
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn other_stores_on_the_cluster_keep_what_they_need() {
     let Some(cluster) = Cluster::with_own_clock() else { return };
     let short = cluster.connect_with(config(&cluster)).await;
     let long = Config {
         gc_lifetime: Duration::from_secs(1_000),
-        service: "another".to_owned(),
+        service: Some("another".to_owned()),
         collecting: Collecting::Elsewhere,
         ..cluster.config()
     };

@@ -12,9 +12,9 @@ fn r8_locks_are_settled_before_versions_are_forgotten() {
 }
 
 #[test]
-fn r8_a_snapshot_has_an_age() {
+fn r8_no_answer_counts_below_the_safe_point() {
     let Some(_) = Cluster::with_own_clock() else { return };
-    let test = "tests::gc::a_snapshot_of_more_than_half_the_lifetime_fails_instead_of_missing_keys";
+    let test = "tests::retention::a_snapshot_whose_versions_were_collected_fails_instead_of_missing_keys";
     assert!(is_found_by(PlantedBug::SnapshotOfAnyAge, test).unwrap());
 }
 

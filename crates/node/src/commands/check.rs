@@ -27,7 +27,7 @@ Checks every record of a store: that it is what was written, and that log, objec
 
 Nothing is changed. With --endpoints a running server checks its store itself, and serves meanwhile. Without, a data
 directory must have no server; it can also be a copy, or lie on a disk that is mounted read-only. On TiKV the servers may go
-on in any case: one snapshot is checked, which has to take less than half of --tikv-gc-lifetime.";
+on in any case: one snapshot is checked, and the cluster gives no space back meanwhile.";
 
 pub(super) const DETAILS: &str = "\
 Each problem is printed with the key and revision that it is about, and the key of the record in the engine, in hex:

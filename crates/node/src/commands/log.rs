@@ -22,8 +22,7 @@ pub(super) const ABOUT: &str = "\
 Prints the revision log of a store: what each revision changed, in order, as JSON lines.
 
 Nothing is changed. A data directory must have no server; it can also be a copy, or lie on a disk that is mounted
-read-only. On TiKV the servers may go on: one snapshot is printed, which has to take less than half of
---tikv-gc-lifetime.";
+read-only. On TiKV the servers may go on: one snapshot is printed, and the cluster gives no space back meanwhile.";
 
 pub(super) const DETAILS: &str = "\
 Each line is one JSON object, and its `type` says what of:

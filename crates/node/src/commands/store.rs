@@ -67,7 +67,7 @@ pub struct StoreArguments {
     /// With --engine tikv: its private key, PEM [variable: ORLOP_TIKV_KEY_FILE]
     #[arg(long, value_name = "FILE")]
     tikv_key_file: Option<PathBuf>,
-    /// With --engine tikv: as the servers have it. What takes longer than half of it fails
+    /// With --engine tikv: as the servers have it. Only a migration goes by it, when it has old versions collected
     /// [default: 10m; variable: ORLOP_TIKV_GC_LIFETIME]
     #[arg(long, value_name = "DURATION", value_parser = gc_lifetime)]
     tikv_gc_lifetime: Option<Duration>,
@@ -295,7 +295,7 @@ impl StoreArguments {
             }
             #[cfg(feature = "tikv")]
             StoreEngine::Tikv => {
-                let engine = self.connect(&space, Collecting::Elsewhere).await?;
+                let engine = self.connect(Collecting::Elsewhere).await?;
                 let snapshot = engine.snapshot().await?;
                 let engine = Opened::Tikv { _engine: Box::new(engine) };
                 Ok(StoreView { snapshot, space, bytes: None, engine })
@@ -365,7 +365,7 @@ impl StoreArguments {
                 Arc::new(EmbeddedEngine::open(embedded_config(dir, &space))?)
             }
             #[cfg(feature = "tikv")]
-            StoreEngine::Tikv => Arc::new(self.connect(&space, Collecting::Elsewhere).await?),
+            StoreEngine::Tikv => Arc::new(self.connect(Collecting::Elsewhere).await?),
             #[cfg(not(feature = "tikv"))]
             StoreEngine::Tikv => return Err(StoreFailure::NotBuilt),
         };
@@ -380,7 +380,7 @@ impl StoreArguments {
         if !self.is_directory() {
             let lifetime = self.tikv_gc_lifetime.unwrap_or(GC_LIFETIME);
             let collect = async || -> Result<(), StoreFailure> {
-                Ok(self.connect(&self.space(), Collecting::Here).await?.reclaim().await?)
+                Ok(self.connect(Collecting::Here).await?.reclaim().await?)
             };
             loop {
                 tokio::time::sleep(engine_tikv::TikvEngine::reclaim_interval(lifetime)).await;
@@ -395,7 +395,6 @@ impl StoreArguments {
     #[cfg(feature = "tikv")]
     async fn connect(
         &self,
-        space: &KeySpace,
         collecting: Collecting,
     ) -> Result<engine_tikv::TikvEngine, engine_tikv::ConnectError> {
         let tls = match (&self.tikv_ca_file, &self.tikv_cert_file, &self.tikv_key_file) {
@@ -410,12 +409,7 @@ impl StoreArguments {
             tls,
             gc_lifetime: self.tikv_gc_lifetime.unwrap_or(GC_LIFETIME),
             collecting,
-            // Neither the servers' own nor that of another command: each would say anew what the others need.
-            service: engine_tikv::service_of(
-                &format!("orlop-command-{:016x}", base::Random::next_u64(&SystemRandom)),
-                space.prefix(),
-            ),
-            releases_service: true,
+            service: None,
             ..engine_tikv::Config::new(endpoints)
         };
         engine_tikv::TikvEngine::connect(config).await

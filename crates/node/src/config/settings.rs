@@ -436,8 +436,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "10m",
         family: Family::Own,
         summary: "For how long TiKV keeps old versions of records",
-        detail: "At least `1m`, and the same for all servers of a store. A read that takes longer than half of it fails; while \
-                 it is changed, server by server, one that outlasts the shortest may. Old versions cost space and make scans slower.",
+        detail: "At least `1m`, and the same for all servers of a store. What a longer read needs is kept while \
+                 it goes on, for up to a day. Old versions cost space and make scans slower.",
         set: |config, value| {
             duration::at_least(value, TIKV_GC_LIFETIME_MIN).map(|time| config.tikv.gc_lifetime = time)
         },

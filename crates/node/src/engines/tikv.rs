@@ -67,7 +67,7 @@ fn settings(config: &Config, world: &World) -> engine_tikv::Config {
         tls,
         gc_lifetime: *gc_lifetime,
         collecting: if *advances_gc { Collecting::Here } else { Collecting::Elsewhere },
-        service: engine_tikv::service_of("orlop", config.key_space.prefix()),
+        service: Some(engine_tikv::service_of(config.key_space.prefix())),
         clock: world.clock.clone(),
         ..engine_tikv::Config::new(pd_endpoints.clone())
     }

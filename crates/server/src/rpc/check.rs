@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn who_checks_is_told_why_the_store_cannot_be_read() {
-        let reason = "the snapshot is 301s old, and can be read for 300s";
+        let reason = "TiKV did not answer in time";
         let status = refused(ReadError::Unavailable(reason.to_owned()));
         assert_eq!(status.code(), tonic::Code::Unavailable);
         assert!(status.message().contains(reason), "{status}");
