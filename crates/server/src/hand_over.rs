@@ -75,6 +75,11 @@ impl HandOver {
         self.awaited.begun().await;
     }
 
+    /// Whether [`HandOver::begun`] is complete.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.awaited.has_begun()
+    }
+
     /// Whether the lead was confirmed after the last call was begun. What is known here is new enough for all of them then,
     /// whoever leads by now.
     pub(crate) fn is_confirmed(&self) -> bool {

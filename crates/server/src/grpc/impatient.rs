@@ -1,4 +1,4 @@
-//! A leader that stops does not wait for the rest of a write whose sender stands still: the whole fleet would wait with it.
+//! A leader that stops does not wait for the rest of a write whose sender is slow or stands still: the whole fleet would wait with it.
 
 use std::error::Error as _;
 use std::pin::Pin;
@@ -14,8 +14,8 @@ use tonic::Status;
 
 use crate::backend::Backend;
 
-/// For so long nothing may come of a message: half of what a hand-over may take.
-pub(crate) const MESSAGE_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// For so long behind the last of a message that has come before the hand-over its rest is waited for: half of what a hand-over may take.
+pub(crate) const MESSAGE_REST_TIME_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Error)]
 #[error("this server stops, and the message of the call has not come to its end: nothing was done")]
@@ -25,7 +25,7 @@ struct Unfinished;
 pub(super) struct Impatient<B> {
     body: B,
     backend: Arc<Backend>,
-    /// While the next frame is waited for.
+    /// While the next frame is waited for; in a hand-over, while any is.
     too_late: Option<BoxFuture<'static, ()>>,
 }
 
@@ -52,12 +52,15 @@ impl<B: Body<Error = Status> + Unpin> Body for Impatient<B> {
                         .get_or_insert_with(|| patience_ends(backend.clone()).boxed())
                         .poll_unpin(context)
                 );
+                *too_late = None;
                 let mut status = Status::unavailable(Unfinished.to_string());
                 status.set_source(Arc::new(Unfinished));
                 Some(Err(status))
             }
         };
-        *too_late = None;
+        if !backend.hand_over.has_begun() {
+            *too_late = None;
+        }
         Poll::Ready(frame)
     }
 
@@ -71,7 +74,7 @@ impl<B: Body<Error = Status> + Unpin> Body for Impatient<B> {
 }
 
 async fn patience_ends(backend: Arc<Backend>) {
-    let late = backend.clock.now() + MESSAGE_PAUSE_MAX;
+    let late = backend.clock.now() + MESSAGE_REST_TIME_MAX;
     backend.hand_over.begun().await;
     backend.clock.sleep_until(late).await;
 }

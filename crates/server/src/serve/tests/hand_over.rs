@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use super::*;
 use crate::convert::from_proto;
-use crate::grpc::impatient::MESSAGE_PAUSE_MAX;
+use crate::grpc::impatient::MESSAGE_REST_TIME_MAX;
 
 /// A leader, and another server that would like to be it.
 struct Two {
@@ -147,20 +147,39 @@ async fn a_write_that_was_begun_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_is_waited_for_as_long_as_more_of_it_comes() {
+async fn a_write_is_waited_for_whose_rest_comes_soon() {
     let two = Two::start().await;
     let Begun(response, mut body) = Begun::new(&two.connect().await, "KV/Put").await;
     let mut message = framed(&put()).unwrap();
-    assert!(!two.is_handed_over_after(2 * MESSAGE_PAUSE_MAX).await, "before the stop it may take its time");
+    assert!(
+        !two.is_handed_over_after(2 * MESSAGE_REST_TIME_MAX).await,
+        "before the stop it may take its time"
+    );
     body.send_data(message.split_to(1), false).unwrap();
     two.stop().await;
+    let pause = MESSAGE_REST_TIME_MAX / (message.len() as u32 + 1);
     while !message.is_empty() {
-        assert!(!two.is_handed_over_after(MESSAGE_PAUSE_MAX / 2).await);
+        assert!(!two.is_handed_over_after(pause).await);
         body.send_data(message.split_to(1), message.is_empty()).unwrap();
     }
     response.await.unwrap();
     assert!(two.is_handed_over_after(Duration::ZERO).await);
     assert_eq!(two.next.keys.revision().get(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_trickles_in_is_refused_and_has_not_happened() {
+    let two = Two::start().await;
+    let Begun(response, mut body) = Begun::new(&two.connect().await, "KV/Put").await;
+    let mut message = framed(&put()).unwrap();
+    two.stop().await;
+    at_rest().await;
+    for is_over in [false, false, false, true] {
+        body.send_data(message.split_to(1), false).unwrap();
+        assert_eq!(two.is_handed_over_after(MESSAGE_REST_TIME_MAX / 4).await, is_over);
+    }
+    assert_eq!(response.await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
+    assert_eq!(two.next.keys.revision().get(), 1);
 }
 
 /// Also where all but the end of the stream has come: the client will send it again.
@@ -172,7 +191,7 @@ async fn a_write_whose_client_stands_still_is_refused_and_has_not_happened() {
         let Begun(response, mut body) = Begun::new(&two.connect().await, method).await;
         body.send_data(sent, false).unwrap();
         two.stop().await;
-        assert!(two.is_handed_over_after(MESSAGE_PAUSE_MAX).await, "{method}");
+        assert!(two.is_handed_over_after(MESSAGE_REST_TIME_MAX).await, "{method}");
         assert_eq!(response.await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
         assert_eq!((two.next.keys.revision().get(), two.next.system.leases().len()), (1, 0));
     }
