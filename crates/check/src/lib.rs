@@ -11,7 +11,7 @@
 //!   replaced; no object is left that a compaction has given back;
 //! - a lease that a key hangs on exists; leases, alarms and the compacted revision are what their log says last.
 //!
-//! It takes each record once, in the order of keys, and memory for a page of each kind. Log and objects are compared by
+//! It takes each record once, in the order of keys, and memory for a page of each kind in each of its [`Pieces`]. Log and objects are compared by
 //! a sum over both; only where that differs are they read again to find out where.
 //!
 //! A store that is served can be gone through in small parts, too ([`Scrub`]), each on a snapshot of its own: all of the
@@ -23,22 +23,26 @@ mod log;
 mod meta;
 mod objects;
 mod pages;
+mod pieces;
 mod scrub;
 mod sum;
 mod system;
 mod unknown;
 
+use std::sync::Arc;
+
 use engine::{ReadError, Snapshot};
 use layout::KeySpace;
 use layout::meta::{FORMAT, UNFINISHED};
 use model::Revision;
+use parking_lot::Mutex;
 use thiserror::Error;
 
 pub use finding::{Finding, Observer, Phase, Problem};
 use log::UserLogs;
 use meta::Positions;
-use objects::ObjectsPart;
 use pages::BYTES_PER_PAGE;
+pub use pieces::Pieces;
 pub use scrub::{Scrub, Scrubbed};
 
 /// Why a store could not be checked, or not to its end. What was found until then was told.
@@ -93,7 +97,8 @@ pub struct Report {
 pub(crate) struct Checking<'a> {
     pub(crate) snapshot: &'a dyn Snapshot,
     pub(crate) space: &'a KeySpace,
-    pub(crate) observer: &'a mut dyn Observer,
+    /// Shared with its forks. Never locked over a read.
+    pub(crate) observer: Arc<Mutex<&'a mut dyn Observer>>,
     pub(crate) report: Report,
     /// Bytes of the records that were read, with their keys.
     pub(crate) read_bytes: u64,
@@ -109,14 +114,23 @@ pub async fn check(
     space: &KeySpace,
     observer: &mut dyn Observer,
 ) -> Result<Report, CheckFailure> {
+    check_in_pieces(snapshot, space, &Pieces::default(), observer).await
+}
+
+/// As [`check`], with several reads at a time. It finds the same, in any order.
+pub async fn check_in_pieces(
+    snapshot: &dyn Snapshot,
+    space: &KeySpace,
+    pieces: &Pieces,
+    observer: &mut dyn Observer,
+) -> Result<Report, CheckFailure> {
     let mut checking = Checking::new(snapshot, space, observer);
     let positions = checking.meta().await?;
     checking.refuse_strangers(&positions)?;
     checking.system_state().await?;
     checking.system_log(&positions).await?;
-    let log = checking.user_logs(&positions).await?;
-    let objects = checking.objects(&log, ObjectsPart::all(log.compacted)).await?;
-    if objects.sum != log.sum {
+    let log = checking.user_logs(&positions, pieces.count()).await?;
+    if checking.objects_in(pieces, &log).await? != log.sum {
         checking.locate(&log).await?;
     }
     checking.unknown().await?;
@@ -129,13 +143,13 @@ impl<'a> Checking<'a> {
         space: &'a KeySpace,
         observer: &'a mut dyn Observer,
     ) -> Checking<'a> {
-        let bytes_per_page = BYTES_PER_PAGE;
+        let (observer, bytes_per_page) = (Arc::new(Mutex::new(observer)), BYTES_PER_PAGE);
         Checking { snapshot, space, observer, report: Report::default(), read_bytes: 0, bytes_per_page }
     }
 
     pub(crate) fn found(&mut self, finding: Finding) {
         self.report.problems += 1;
-        self.observer.found(&finding);
+        self.observer.lock().found(&finding);
     }
 
     pub(crate) fn refuse_strangers(&self, positions: &Positions) -> Result<(), CheckFailure> {

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use engine::ReadError;
+use futures_util::FutureExt;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, Epoch, Incarnation, LogRecord, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::Reclaimed;
@@ -54,6 +56,7 @@ struct UserLog {
     /// Where revisions are: the revision before a slot, and the slot.
     marks: Vec<(Revision, Slot)>,
     slots_per_mark: u64,
+    sum: Sum,
 }
 
 impl UserLog {
@@ -109,11 +112,22 @@ struct Doubt {
 }
 
 impl Checking<'_> {
-    pub(crate) async fn user_logs(&mut self, positions: &Positions) -> Result<UserLogs, ReadError> {
+    /// Checks them, so many `at_once`.
+    pub(crate) async fn user_logs(
+        &mut self,
+        positions: &Positions,
+        at_once: usize,
+    ) -> Result<UserLogs, ReadError> {
         let map = positions.map.clone();
         let mut all = UserLogs { compacted: positions.compacted, map: map.clone(), ..UserLogs::default() };
-        for partition in map.ids() {
-            let log = self.user_log(partition, positions, &mut all.sum).await?;
+        let checks = Vec::from_iter(map.ids().map(|partition| {
+            let mut fork = self.fork();
+            async move { fork.user_log(partition, positions).await.map(|log| (log, fork.report)) }.boxed()
+        }));
+        let mut logs = stream::iter(checks).buffered(at_once);
+        while let Some((log, report)) = logs.try_next().await? {
+            self.report.merge(report);
+            all.sum.merge(log.sum);
             all.logs.push(log);
         }
         all.newest = Some(self.report.revision);
@@ -129,7 +143,6 @@ impl Checking<'_> {
         &mut self,
         partition: PartitionId,
         positions: &Positions,
-        sum: &mut Sum,
     ) -> Result<UserLog, ReadError> {
         let space = self.space.clone();
         let reclaimed = positions.reclaimed.get(&partition).copied().unwrap_or_default();
@@ -154,7 +167,7 @@ impl Checking<'_> {
             if let Body::Changes(changes) = &record.body {
                 let from = positions.compacted.unwrap_or(Revision::NONE);
                 for change in changes.iter().filter(|change| change.revision >= from) {
-                    sum.add(&change.key, change.revision, &change.kind, change.previous, from);
+                    log.sum.add(&change.key, change.revision, &change.kind, change.previous, from);
                 }
             }
             last = Some(read);

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use engine::ReadError;
-use layout::Span;
 use layout::object::{Object, key_of, meta_of};
+use layout::{KeySpace, Span};
 use model::{ChangeKind, Key, KeyMeta, KeyRange, LeaseId, Revision};
 
 use crate::Checking;
@@ -36,6 +36,8 @@ impl Version {
 pub(crate) struct ObjectsPart {
     /// The first record; none: the first of all.
     pub(crate) start: Option<ObjectPlace>,
+    /// [Before](ObjectPlace::before) the first key that is left to another part; none: it may go to the last.
+    pub(crate) end: Option<ObjectPlace>,
     /// It ends with the page with which so many bytes were read.
     pub(crate) bytes_max: u64,
     /// The compacted revision.
@@ -49,9 +51,34 @@ pub(crate) struct ObjectPlace {
     pub(crate) record: Bytes,
 }
 
+impl ObjectPlace {
+    /// Before all versions of a key, and behind those of all lower ones.
+    pub(crate) fn before(space: &KeySpace, key: &Key) -> ObjectPlace {
+        ObjectPlace { key: key.clone(), record: space.object_span(&KeyRange::single(key)).start }
+    }
+}
+
 impl ObjectsPart {
-    pub(crate) fn all(compacted: Option<Revision>) -> ObjectsPart {
-        ObjectsPart { start: None, bytes_max: u64::MAX, compacted }
+    /// All of it, however much that is.
+    pub(crate) fn between(
+        start: Option<ObjectPlace>,
+        end: Option<ObjectPlace>,
+        compacted: Option<Revision>,
+    ) -> ObjectsPart {
+        ObjectsPart { start, end, bytes_max: u64::MAX, compacted }
+    }
+
+    /// Where its index records are, and its objects.
+    fn spans(&self, space: &KeySpace) -> (Span, Span) {
+        let (mut index, mut objects) = (space.index_span(), space.object_span(&KeyRange::all()));
+        let records = |place: &ObjectPlace| (space.index_key(place.key.as_slice()), place.record.clone());
+        if let Some(start) = &self.start {
+            (index.start, objects.start) = records(start);
+        }
+        if let Some(end) = &self.end {
+            (index.end, objects.end) = records(end);
+        }
+        (index, objects)
     }
 }
 
@@ -78,12 +105,7 @@ struct Index {
 impl Checking<'_> {
     /// Checks objects and index.
     pub(crate) async fn objects(&mut self, log: &UserLogs, part: ObjectsPart) -> Result<Objects, ReadError> {
-        let (mut of_index, mut of_objects) =
-            (self.space.index_span(), self.space.object_span(&KeyRange::all()));
-        if let Some(ObjectPlace { key, record }) = part.start {
-            of_index.start = self.space.index_key(key.as_slice());
-            of_objects.start = record;
-        }
+        let (of_index, of_objects) = part.spans(self.space);
         let mut index =
             Index { pages: Pages::empty(Phase::Objects), beyond: of_index, next: None, attached: Vec::new() };
         if part.bytes_max == u64::MAX {

@@ -104,7 +104,7 @@ impl Pages {
         };
         let bytes = page.records.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         checking.read_bytes += bytes;
-        checking.observer.read(self.phase, page.records.len() as u64, bytes);
+        checking.observer.lock().read(self.phase, page.records.len() as u64, bytes);
         self.ready = page.records.into_iter().map(|(key, value)| (key, Some(value))).collect();
         self.rest = page.next;
         Ok(())
@@ -128,7 +128,7 @@ impl Pages {
             self.ready.push_back((key, value));
         }
         checking.read_bytes += bytes as u64;
-        checking.observer.read(self.phase, self.ready.len() as u64, bytes as u64);
+        checking.observer.lock().read(self.phase, self.ready.len() as u64, bytes as u64);
         Ok(())
     }
 }

@@ -151,7 +151,8 @@ impl Checking<'_> {
         }
         let key = start.as_ref().map(|start| start.key.clone());
         let compacted = self.compacted().await?;
-        let objects = self.objects(&UserLogs::default(), ObjectsPart { start, bytes_max, compacted }).await?;
+        let part = ObjectsPart { start, end: None, bytes_max, compacted };
+        let objects = self.objects(&UserLogs::default(), part).await?;
         let Some(next) = objects.next.filter(|next| Some(&next.record) <= last.as_ref()) else {
             return Ok(None);
         };

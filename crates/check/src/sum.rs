@@ -33,4 +33,10 @@ impl Sum {
         self.count += 1;
         self.total = self.total.wrapping_add(hasher.finish());
     }
+
+    /// Adds all that was added to `other`.
+    pub(crate) fn merge(&mut self, other: Sum) {
+        self.count += other.count;
+        self.total = self.total.wrapping_add(other.total);
+    }
 }

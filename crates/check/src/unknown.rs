@@ -34,7 +34,7 @@ impl Checking<'_> {
                     values: false,
                 };
                 let page = self.snapshot.scan(&scan).await?;
-                self.observer.read(Phase::Unknown, page.records.len() as u64, 0);
+                self.observer.lock().read(Phase::Unknown, page.records.len() as u64, 0);
                 for (key, _) in &page.records {
                     let text = "there is a record of a kind that no version writes";
                     self.found(Finding::new(Problem::Unknown, text).record(key));

@@ -1,12 +1,12 @@
 //! A process that writes a store, and what is then done to its records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
 use bytes::Bytes;
-use check::{CheckFailure, Finding, Observer, Report};
+use check::{CheckFailure, Finding, Observer, Pieces, Report};
 use engine::{Batch, Direction, Engine, KeySpan, MemoryEngine, Scan, Snapshot};
 use layout::KeySpace;
 use layout::map::PartitionMap;
@@ -134,7 +134,7 @@ impl Records {
         Records(records)
     }
 
-    /// A check of these records.
+    /// A check of these records. In pieces it has to come to the same, wherever they are cut.
     pub async fn check(&self) -> (Result<Report, CheckFailure>, Vec<Finding>) {
         let engine = MemoryEngine::new();
         let mut batch = Batch::new();
@@ -142,7 +142,17 @@ impl Records {
             batch.put(key.clone(), value.clone());
         }
         engine.commit(batch).await.unwrap();
-        check_in(engine.snapshot().await.unwrap().as_ref()).await
+        let snapshot = engine.snapshot().await.unwrap();
+        let (report, findings) = check_in(snapshot.as_ref()).await;
+        let sorted =
+            |findings: &[Finding]| BinaryHeap::from_iter(findings.iter().map(line)).into_sorted_vec();
+        let anywhere = Pieces::cut_before(["\0", "d", "a\0", "b", "b", "bb", "c", "~"].map(key).into());
+        for pieces in [Pieces::of(&engine, &space()).await.unwrap(), anywhere] {
+            let mut told = Told::default();
+            let in_pieces = check::check_in_pieces(snapshot.as_ref(), &space(), &pieces, &mut told).await;
+            assert_eq!((&in_pieces, sorted(&told.0)), (&report, sorted(&findings)), "{pieces:?}");
+        }
+        (report, findings)
     }
 
     /// What is wrong with these records, in one line each.

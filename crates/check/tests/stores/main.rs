@@ -6,5 +6,6 @@ mod common;
 mod damage;
 mod files;
 mod life;
+mod pieces;
 mod scrub;
 mod sound;

@@ -130,8 +130,8 @@ async fn check(arguments: &CheckArguments) -> Result<Report, CheckCommandFailure
         }
         view => view?,
     };
-    let mut printer = printer(view.bytes);
-    let report = check::check(view.snapshot.as_ref(), &view.space, &mut printer).await;
+    let (pieces, mut printer) = (view.pieces().await?, printer(view.bytes));
+    let report = check::check_in_pieces(view.snapshot.as_ref(), &view.space, &pieces, &mut printer).await;
     let report = report.and_then(|report| check_files(&view, report, &mut printer));
     let place = || arguments.store.place();
     let report = report.map_err(|source| CheckCommandFailure::Check { place: place(), source });

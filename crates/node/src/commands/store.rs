@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::SystemRandom;
+use check::Pieces;
 use clap::{Args, ValueEnum};
 use engine::{CommitError, Engine, FilePlace, ReadError, Snapshot, Usage, Verified};
 use engine_embedded::{EmbeddedEngine, OpenError, ReadOnlyEngine, create_data_dir};
@@ -119,6 +120,15 @@ pub(super) struct StoreView {
 }
 
 impl StoreView {
+    /// What is worth checking side by side. A directory is read in the order of its keys.
+    pub(super) async fn pieces(&self) -> Result<Pieces, StoreFailure> {
+        match &self.engine {
+            Opened::Embedded { .. } => Ok(Pieces::default()),
+            #[cfg(feature = "tikv")]
+            Opened::Tikv { engine } => Ok(Pieces::of(engine.as_ref(), &self.space).await?),
+        }
+    }
+
     /// Reads a part of the engine's files over again, where it has some here.
     pub(super) fn verify(&self, place: FilePlace) -> Result<Verified, ReadError> {
         match &self.engine {
@@ -178,7 +188,7 @@ enum Opened {
     },
     #[cfg(feature = "tikv")]
     Tikv {
-        _engine: Box<engine_tikv::TikvEngine>,
+        engine: Box<engine_tikv::TikvEngine>,
     },
 }
 
@@ -297,7 +307,7 @@ impl StoreArguments {
             StoreEngine::Tikv => {
                 let engine = self.connect(Collecting::Elsewhere).await?;
                 let snapshot = engine.snapshot().await?;
-                let engine = Opened::Tikv { _engine: Box::new(engine) };
+                let engine = Opened::Tikv { engine: Box::new(engine) };
                 Ok(StoreView { snapshot, space, bytes: None, engine })
             }
             #[cfg(not(feature = "tikv"))]
