@@ -158,8 +158,9 @@ impl Shared {
     /// With time. A scan that is given up begins anew, so one that needs longer than a request may take would never get any further.
     async fn scan_slowly(&self, at: &Timestamp, ask: &Ask) -> Result<Records, Failed> {
         let unavailable = |reason| Failed::Error(ReadError::Unavailable(reason));
+        // Before its time begins: a check, or a server that starts, has more scans under way than there are turns.
+        let _turn = self.slow_scans.acquire().await;
         let scanning = async {
-            let _turn = self.slow_scans.acquire().await;
             warn!(
                 "TiKV is slow to scan, as over many deleted records that it has not compacted yet: waiting longer"
             );
