@@ -40,12 +40,18 @@ type prepare func(t testing.TB, opts ...harness.Option) *harness.Store
 // newMachine returns a machine with an empty disk; the store is not started.
 func newMachine(t *testing.T, prepare prepare, opts ...harness.Option) *machine {
 	t.Helper()
+	return newMachineAt(t, "data", prepare, opts...)
+}
+
+// newMachineAt is newMachine with the data directory at this path on the disk.
+func newMachineAt(t *testing.T, dataDir string, prepare prepare, opts ...harness.Option) *machine {
+	t.Helper()
 	seed := seedOf(t)
 	t.Logf("ORLOP_POWER_SEED=%d", seed)
 	m := &machine{
 		T: t, random: rand.New(rand.NewPCG(seed, 1)), disk: powerfs.New(), dir: t.TempDir(), ledger: ledger.New(),
 	}
-	m.store = prepare(t, append(opts, harness.DataDir(filepath.Join(m.dir, "data")))...)
+	m.store = prepare(t, append(opts, harness.DataDir(filepath.Join(m.dir, dataDir)))...)
 	m.mount()
 	t.Cleanup(m.cleanUp)
 	return m

@@ -2,6 +2,7 @@ package power
 
 import (
 	"context"
+	"os"
 	"testing"
 
 	"github.com/orlop/orlop/tests/harness"
@@ -56,6 +57,20 @@ func (m *machine) eachCut(base *powerfs.Disk, notes *ledger.Ledger) {
 func TestACutAtEachOperationOfTheFoundingOfAStore(t *testing.T) {
 	m := newMachine(t, harness.NewOrlop)
 	m.eachCut(powerfs.New(), ledger.New())
+}
+
+// As of a directory that was made by hand, or by a server that was killed just then: nobody has synced the names on the way to it.
+func TestACutTakesNoDirectoryAwayThatWasThereBeforeTheStore(t *testing.T) {
+	m := newMachineAt(t, "var/lib/orlop", harness.NewOrlop)
+	if err := os.MkdirAll(m.store.DataDir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	m.mustBoot()
+	m.check()
+	m.put("before", "the cut")
+	m.cutPower(powerfs.Lost)
+	m.mustBoot()
+	m.check()
 }
 
 // What the first start has shown after a cut stays, although the power goes again while another start recovers it. The first

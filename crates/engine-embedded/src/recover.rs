@@ -21,7 +21,7 @@ use crate::state::Segment;
 use merge::{Run, RunSource};
 use reader::{Reader, Sealed};
 
-const FORMAT_NAME: &str = "FORMAT";
+pub(crate) const FORMAT_NAME: &str = "FORMAT";
 const FORMAT_TEXT: &str = "orlop embedded engine, format version ";
 
 /// What was found in a directory.
