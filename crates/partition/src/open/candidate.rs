@@ -227,17 +227,33 @@ impl Candidate {
         // Boxed: each future that is handed one has room for it twice, and this one is large and goes through several.
         let promoting = stop.or(Box::pin(self.promote(&lead))).map(|promoted| promoted.ok().transpose());
         // Loading may take longer than a lease: others must see meanwhile that somebody is there.
-        match opening.beat_during(promoting, &mut log, lead.system.record.epoch).await? {
-            (Some(promoted), beats) if !stop.has_begun() => Ok(Some(((lead.system, log), promoted, beats))),
-            _ => {
-                if !lead.was_released {
-                    // The next one will not know that a leader has died, and not search the objects.
-                    opening.settle_keys(&KeyRange::all(), OBJECTS_TIME_MAX).await;
-                }
-                system::give_up(&opening.leadership, &mut log, lead.system.record.revision).await;
+        match opening.beat_during(promoting, &mut log, lead.system.record.epoch).await {
+            Ok((Some(promoted), beats)) if !stop.has_begun() => {
+                Ok(Some(((lead.system, log), promoted, beats)))
+            }
+            Ok(_) => {
+                self.give_up(&lead, &mut log).await;
                 Ok(None)
             }
+            Err(failure) => {
+                // Without a lease nobody waits for it, and the locks may be the next leader's.
+                if opening.leadership.seems_to_last(log.now()) {
+                    // What is in its way may be in nobody else's.
+                    opening.role.stand_last(log.now());
+                    self.give_up(&lead, &mut log).await;
+                }
+                Err(failure)
+            }
         }
+    }
+
+    /// Lets the next one take over at once, after a takeover that was not brought to its end.
+    async fn give_up(&self, lead: &Lead, log: &mut LogWriter) {
+        if !lead.was_released {
+            // The next one will not know that a leader has died, and not search the objects.
+            self.opening.settle_keys(&KeyRange::all(), OBJECTS_TIME_MAX).await;
+        }
+        system::give_up(&self.opening.leadership, log, lead.system.record.revision).await;
     }
 
     /// Takes the user keys over at the leader's term, and makes sure that all that was done to them is known here.

@@ -26,7 +26,7 @@ use crate::replica::Replica;
 const TAKEOVERS_MAX: usize = 16;
 
 /// So often the engine may refuse a part of a takeover.
-const REFUSALS_MAX: u32 = 16;
+pub(super) const REFUSALS_MAX: u32 = 16;
 /// And for so long after the first time: a refusal may take a minute, in which this process's heartbeats keep all others from leading.
 const REFUSED_TIME_MAX: Duration = Duration::from_secs(30);
 /// The pause after each time.

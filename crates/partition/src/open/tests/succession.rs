@@ -6,6 +6,7 @@ use tokio::task::coop::unconstrained;
 
 use super::*;
 use crate::ToOwner;
+use crate::open::takeover::REFUSALS_MAX;
 use crate::open::vacancy::TURN;
 use crate::role::LAST_TIME_MAX;
 
@@ -240,6 +241,24 @@ async fn who_is_asked_to_stop_within_its_takeover_lets_nobody_wait_for_a_lease()
     assert_eq!(tokio::join!(before_the_takeovers(&way, async { stop.begin() }), leading).1, Some(Ok(())));
     assert!(!*stopped.leading().borrow());
     engine.within(LEASE.look(), Store::open(engine.world(2), leased())).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn whose_takeover_fails_lets_nobody_wait_for_a_lease_and_others_go_first() {
+    for (living, winner, time) in [(2, 1, LEASE.length / 2), (1, 0, LEASE.length)] {
+        let engine = Arc::<Troubled>::default();
+        let leader = leader_of(1, &engine).await;
+        let ((_unfit, first, way), (fit, second, _)) =
+            (follower(&engine, 1).await, follower(&engine, 2).await);
+        fit.stand_behind(1);
+        // The takeover of the system partition and the first heartbeat; then that of the user keys, together and by itself.
+        way.script_commits([CommitFault::Delay(Duration::ZERO); 2]);
+        way.script_commits([CommitFault::Refused; 1 + REFUSALS_MAX as usize]);
+        leader.system.give_up();
+        let standing = [first, second].into_iter().take(living).map(|candidate| Box::pin(candidate.lead()));
+        let (led, who, _) = engine.within(time, select_all(standing)).await.unwrap();
+        assert_eq!((led, who), (Ok(()), winner), "{living} live");
+    }
 }
 
 #[tokio::test]
