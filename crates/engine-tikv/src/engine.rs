@@ -148,7 +148,7 @@ impl Engine for TikvEngine {
             return Ok(());
         }
         self.shared.commit_batch(&batch).await?;
-        let bytes: usize = batch.writes.iter().map(size).sum();
+        let bytes: usize = batch.writes.iter().map(Write::size).sum();
         self.shared.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         Ok(())
     }
@@ -227,11 +227,4 @@ async fn get_unchanging(
     lane: Lane,
 ) -> Result<Vec<Option<Bytes>>, ReadError> {
     TikvSnapshot::present(shared).await?.get_unchanging(&keys, lane).await
-}
-
-fn size(write: &Write) -> usize {
-    match write {
-        Write::Put(key, value) | Write::Insert(key, value) => key.len() + value.len(),
-        Write::Delete(key) => key.len(),
-    }
 }

@@ -66,4 +66,12 @@ impl Write {
             Write::Put(key, _) | Write::Insert(key, _) | Write::Delete(key) => key,
         }
     }
+
+    /// The bytes of its key and value.
+    pub fn size(&self) -> usize {
+        match self {
+            Write::Put(key, value) | Write::Insert(key, value) => key.len() + value.len(),
+            Write::Delete(key) => key.len(),
+        }
+    }
 }

@@ -16,6 +16,11 @@ use crate::records::reclaimed_in;
 /// A batch that the engine certainly did not take is offered again this often before its clients hear of it:
 /// kube-apiserver does not retry a transaction, so a hiccup would reach a user.
 const OFFERS_MAX: u32 = 6;
+/// A refusal is slow when it comes so long after the first offer: longer than all pauses together.
+const SLOW_REFUSAL_TIME_MIN: Duration = Duration::from_secs(1);
+/// After a slow one a batch of so many bytes is not offered again. It may just be too much for the engine, and all that has a higher
+/// revision waits: on TiKV six offers take a minute.
+const HUGE_BATCH_BYTES: usize = 4 << 20;
 /// The pause before the second offer; it doubles with each one. Together about 0.6 s.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// The longest pause while an outcome is being cleared up.
@@ -124,7 +129,7 @@ impl LogWriter {
         class: BatchClass,
         writes: impl Fn() -> Vec<Write>,
     ) -> Result<(), AppendError> {
-        let mut pause = PAUSE_FIRST;
+        let (mut pause, slow_from) = (PAUSE_FIRST, self.now() + SLOW_REFUSAL_TIME_MIN);
         for offers_left in (0..OFFERS_MAX).rev() {
             // Made anew for each offer: a second one is rare, and a copy at hand would cost every batch.
             let mut offer = Batch { writes: writes(), class };
@@ -135,14 +140,23 @@ impl LogWriter {
                 let last = offer.writes.len() - 1;
                 offer.writes.swap(place, last);
             }
+            let bytes: usize = offer.writes.iter().map(Write::size).sum();
             match self.engine.commit(offer).await {
                 Ok(()) => return Ok(()),
                 Err(CommitError::NoSpace(reason)) => return Err(AppendError::NoSpace(reason)),
                 Err(CommitError::Closed(reason)) => return Err(AppendError::Closed(reason)),
-                Err(CommitError::Unavailable(reason)) if offers_left == 0 => {
-                    return Err(AppendError::Refused(reason));
+                Err(CommitError::Unavailable(reason)) => {
+                    let is_slow = self.now() >= slow_from;
+                    if is_slow {
+                        // Its clients have most likely timed out, and so nobody else will say why.
+                        let partition = self.partition.0;
+                        warn!(partition, bytes, error = reason, "the engine has refused a batch");
+                    }
+                    if offers_left == 0 || (is_slow && bytes >= HUGE_BATCH_BYTES) {
+                        return Err(AppendError::Refused(reason));
+                    }
+                    self.pause(&mut pause).await;
                 }
-                Err(CommitError::Unavailable(_)) => self.pause(&mut pause).await,
                 Err(CommitError::Undetermined(reason)) => return self.clear_up(batch, reason).await,
                 Err(CommitError::Conflict { key }) => {
                     let reason = format!("{} is taken", key.escape_ascii());

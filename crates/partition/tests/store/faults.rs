@@ -1,5 +1,9 @@
 //! The engine refuses, runs full, or does not say: clients hear the truth, and nothing is lost or torn.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::ManualClock;
 use bytes::Bytes;
 use engine::fault::{CommitFault, FaultRates, ReadFault};
 use futures_util::FutureExt;
@@ -38,6 +42,23 @@ async fn an_engine_that_keeps_refusing_is_told_and_nothing_was_changed() {
     assert_eq!((machine.revision(), value_of(&machine, "a").await), (1, None));
     assert_eq!(machine.put("b", "y").await.get(), 2, "nobody has seen the number");
     assert_eq!(machine.slots(USER).await.len(), 3, "no slot was spent on it");
+}
+
+#[tokio::test]
+async fn a_huge_batch_is_not_offered_again_once_refusals_have_taken_a_second() {
+    for (bytes, millis, is_written) in [(4 << 20, 1000, false), (4 << 20, 500, true), (3 << 20, 1000, true)] {
+        let (clock, value) = (Arc::<ManualClock>::default(), "v".repeat(bytes));
+        let machine = Machine::start_by(clock.clone(), retentive()).await;
+        machine.engine.script_commits([CommitFault::Refused; 2]);
+        let (written, ()) = tokio::join!(machine.txn(put("a", &value)), async {
+            for _ in 0..2 {
+                settle().await;
+                clock.advance(Duration::from_millis(millis));
+            }
+        });
+        assert!(matches!(written, Ok(_) | Err(TxnFailure::Unavailable(_))));
+        assert_eq!([written.is_ok(), value_of(&machine, "a").await.is_some()], [is_written; 2], "{bytes}");
+    }
 }
 
 #[tokio::test]
