@@ -229,7 +229,7 @@ async fn more_keys_than_tikv_takes_at_once_are_refused_and_can_be_deleted_in_par
     let cluster = Cluster::start();
     let (_server, channel) = serve(&cluster).await;
     let mut keys = KvClient::new(channel.clone());
-    for batch in 0..50 {
+    for batch in 0..100 {
         let put = |number| PutRequest {
             key: format!("{}/{batch:02}/{number}", batch % 6).into_bytes().into(),
             ..PutRequest::default()
@@ -249,7 +249,7 @@ async fn more_keys_than_tikv_takes_at_once_are_refused_and_can_be_deleted_in_par
     for (from, to) in [("0", "1"), ("1", "2"), ("2", "3"), ("3", "4"), ("4", "5"), ("5", "6")] {
         deleted += keys.delete_range(delete(from, to)).await.unwrap().into_inner().deleted;
     }
-    assert_eq!(deleted, 5050);
+    assert_eq!(deleted, 10_100);
 }
 
 #[tokio::test]

@@ -24,9 +24,13 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// What was asked while a leader died is answered by the next one, however long the lease is. etcd gives a request as much
 /// beyond the time in which another leader is elected.
 const ANSWERED_AFTER_LEASE: Duration = Duration::from_secs(5);
-/// What a transaction costs on TiKV grows with the square of its size, and all that write to the partition wait. Each change is two or
-/// three records.
+/// All that write to the partition wait for a batch, and all reads of the newest. Each change is two or three records.
 const TIKV_CHANGES_MAX: usize = 5000;
+/// A transaction cannot be cut, and so may have more: what `etcdctl check perf` and `check datascale` delete by default. A try of its
+/// commit has 5 s, also on a slow cluster.
+const TIKV_TXN_CHANGES_MAX: usize = 10_000;
+/// With the rest of its batch the slot stays below the 8 MiB that TiKV has for a record.
+const TIKV_TXN_KEY_BYTES_MAX: usize = 6 << 20;
 /// Every task that reads waits while a transaction is evaluated, and with them the heartbeats: this has to be far less than a lease.
 const TIKV_KEYS_NAMED_MAX: usize = 1_000_000;
 /// Any one value fits. A batch of a hundred would not be committed in the time of a try, and its revision holds all others up meanwhile.
@@ -370,6 +374,8 @@ async fn open_store(
         batch: match config.engine {
             EngineKind::Tikv => BatchLimits {
                 changes_max: TIKV_CHANGES_MAX,
+                txn_changes_max: TIKV_TXN_CHANGES_MAX,
+                txn_key_bytes_max: TIKV_TXN_KEY_BYTES_MAX,
                 keys_named_max: TIKV_KEYS_NAMED_MAX,
                 kept_bytes_max: TIKV_KEPT_BYTES_MAX,
                 bytes_max: engine.limits().batch_bytes_max,

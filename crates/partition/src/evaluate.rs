@@ -421,8 +421,8 @@ impl Run<'_> {
     ) -> Result<OpOutcome<Unread, Found>, TxnFailure> {
         // Not only when all of them are deleted, and have to be taken back.
         let count = budget.spend(self.present.index, &delete.range, usize::MAX)?;
-        if count > self.present.limits.changes_max {
-            return Err(TxnFailure::TooLarge(count, self.present.limits.changes_max));
+        if count > self.present.limits.txn_changes_max {
+            return Err(TxnFailure::TooLarge(count, self.present.limits.txn_changes_max));
         }
         let doomed = self.versions_in(&delete.range, budget);
         let mut previous = Vec::new();

@@ -83,9 +83,12 @@ impl Settings {
 /// How large batches are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchLimits {
-    /// How many keys are changed in one; a key that is longer than 128 bytes counts as several. A transaction that changes more is
-    /// refused.
+    /// No further transaction joins one that changes so many keys; a key that is longer than 128 bytes counts as several.
     pub changes_max: usize,
+    /// How many keys a transaction may change. One that changes more is refused.
+    pub txn_changes_max: usize,
+    /// And how long these may be together: a slot has them all.
+    pub txn_key_bytes_max: usize,
     /// How many keys the ranges of a transaction may name together, however large the store is. One that names more is refused.
     pub keys_named_max: usize,
     /// How many bytes of values the puts of a transaction may keep (`ignore_value`): these are written again, and no bound on requests
@@ -103,6 +106,8 @@ impl Default for BatchLimits {
     fn default() -> BatchLimits {
         BatchLimits {
             changes_max: usize::MAX,
+            txn_changes_max: usize::MAX,
+            txn_key_bytes_max: usize::MAX,
             keys_named_max: usize::MAX,
             kept_bytes_max: usize::MAX,
             bytes_max: BATCH_BYTES_MAX,

@@ -106,7 +106,7 @@ table! {
         ClusterIdMismatch = FailedPrecondition "etcdserver: cluster ID mismatch",
 
         /// The request is larger than the server takes, or is a transaction whose ranges name all keys more than four times, or that
-        /// compares more than 256 MiB of values; on TiKV also one that changes more than 5,000 keys at once, keeps more than 8 MiB of values, or puts a
+        /// compares more than 256 MiB of values; on TiKV also one that changes more than 10,000 keys or 6 MiB of them at once, keeps more than 8 MiB of values, or puts a
         /// key of more than some 3,500 bytes.
         RequestTooLarge = InvalidArgument "etcdserver: request is too large",
         /// More requests wait than the server queues; try again later. (From etcd itself this comes with the code

@@ -5,6 +5,7 @@ use model::Txn;
 
 use super::command::{changes_for, is_forbidden};
 use super::{Command, Detached, Done, Evaluated, Round, Sequencer};
+use crate::BatchLimits;
 use crate::error::{ReadFailure, TxnFailure};
 use crate::evaluate::{
     Budget, Evaluation, NotEvaluated, Pending, Present, delete_attached, evaluate, take_back,
@@ -24,7 +25,7 @@ const NEEDED_BYTES_MAX: usize = 256 << 20;
 const LOOKED_AT_KEY_BYTES: usize = 200;
 
 impl Sequencer {
-    /// Evaluates commands until the round has grown by as much as a batch takes: to less than twice `changes_max`. Answers the others.
+    /// Evaluates commands until the round has grown by as much as a batch takes, which the last one may go beyond. Answers the others.
     pub(super) async fn evaluate_all(&mut self, commands: Vec<Command>, round: &mut Round) -> Vec<Command> {
         let (mut commands, mut changes) = (commands.into_iter(), 0);
         for command in commands.by_ref() {
@@ -119,7 +120,7 @@ impl Sequencer {
             let evaluated = {
                 let mut state = self.shared.state.write();
                 let evaluated = evaluate(txn, self.present(&mut state.index, round), budget);
-                within(self.shared.batch.changes_max, evaluated, &mut state.index)
+                within(self.shared.batch, evaluated, &mut state.index)
             };
             match evaluated {
                 Ok(Evaluation { pending, branch }) => {
@@ -191,19 +192,26 @@ impl Sequencer {
     }
 }
 
-/// Refuses what changes too many keys, and takes that back.
+/// Refuses what changes too many keys, or too long ones, and takes that back.
 fn within(
-    changes_max: usize,
+    limits: BatchLimits,
     evaluated: Result<Evaluation, NotEvaluated>,
     index: &mut Index,
 ) -> Result<Evaluation, NotEvaluated> {
     let Ok(Evaluation { pending, .. }) = &evaluated else { return evaluated };
-    let changes = changes_in(pending);
-    if changes <= changes_max {
+    let BatchLimits { txn_changes_max, txn_key_bytes_max, .. } = limits;
+    let key_bytes: usize = pending.iter().map(|pending| pending.change.key.as_slice().len()).sum();
+    let failure = if pending.len() > txn_changes_max {
+        TxnFailure::TooLarge(pending.len(), txn_changes_max)
+    } else if key_bytes > txn_key_bytes_max {
+        TxnFailure::TooDear(format!(
+            "it changes keys of {key_bytes} bytes together, and the engine takes {txn_key_bytes_max}"
+        ))
+    } else {
         return evaluated;
-    }
+    };
     take_back(pending, index);
-    Err(NotEvaluated::Failed(TxnFailure::TooLarge(changes, changes_max)))
+    Err(NotEvaluated::Failed(failure))
 }
 
 /// What these count for against `changes_max`.

@@ -32,7 +32,8 @@ async fn assert_shows(machine: &Machine, revision: i64, keys: usize) {
 
 #[tokio::test]
 async fn what_changes_more_keys_than_the_engine_takes_changes_none() {
-    let batch = BatchLimits { changes_max: 2, ..BatchLimits::default() };
+    let batch =
+        BatchLimits { changes_max: 1, txn_changes_max: 2, txn_key_bytes_max: 300, ..BatchLimits::default() };
     let machine = Machine::start(Settings { batch, ..retentive() }).await;
     for key in ["a", "b", "c"] {
         machine.put(key, "1").await;
@@ -42,8 +43,12 @@ async fn what_changes_more_keys_than_the_engine_takes_changes_none() {
     assert_shows(&machine, 4, 3).await;
     assert_eq!(machine.txn(delete(KeyRange::below("c"))).await.unwrap().revision.get(), 5);
     assert_shows(&machine, 5, 1).await;
-    let long = "k".repeat(300);
-    assert_eq!(machine.txn(put(&long, "1")).await, Err(TxnFailure::TooLarge(3, 2)), "it counts as several");
+    let success = ["x", "y", "z"].map(|key| put_op(key, "1", LeaseId::NONE)).into();
+    assert_eq!(machine.txn(Txn { success, ..Txn::default() }).await, Err(TxnFailure::TooLarge(3, 2)));
+    machine.put(&"k".repeat(300), "1").await;
+    let too_long = machine.txn(delete(KeyRange::all())).await;
+    assert!(matches!(&too_long, Err(TxnFailure::TooDear(why)) if why.contains("301 bytes")), "{too_long:?}");
+    assert_shows(&machine, 6, 2).await;
 }
 
 #[tokio::test]
