@@ -309,7 +309,7 @@ impl Ownership {
         let deleting = async {
             let room = self.room.clone().acquire_owned().await.map_err(|_| gone())?;
             let (to, answer) = oneshot::channel();
-            let reply = Reply { to, room, weight_bytes: 0, partitions: 0, traced: None };
+            let reply = Reply { to, room, weight_bytes: 0, doomed_keys: 0, partitions: 0, traced: None };
             commands.send(Command::DeleteAttached(lease, count, reply)).await.map_err(|_| gone())?;
             drop(commands);
             let answer = answer.await.map_err(|_| gone())?;

@@ -43,8 +43,8 @@ pub use turns::{BatchKind, Gate};
 /// A batch takes at most this many transactions: enough to share an fsync among all that wait, few enough that the
 /// first of them does not wait long for the evaluation of the last.
 const BATCH_TXNS_MAX: usize = 4096;
-/// What a key that is deleted with its lease adds to a batch, about: two records and its part of the slot.
-const DETACHED_KEY_BYTES: usize = 256;
+/// What a key that is deleted with its lease or its range adds to a batch, about: two records and its part of the slot.
+const DELETED_KEY_BYTES: usize = 256;
 /// How many transactions may wait for the sequencer; who comes later waits to wait.
 pub(crate) const QUEUE_TXNS_MAX: usize = 8192;
 /// The batch that is being put together.
@@ -171,10 +171,10 @@ impl Sequencer {
     /// About how many bytes a command adds to a batch.
     fn weigh(&self, command: &Command) -> usize {
         match command {
-            Command::Txn(_, reply) => reply.weight_bytes,
+            Command::Txn(_, reply) => reply.weight_bytes + reply.doomed_keys * DELETED_KEY_BYTES,
             // By the keys that are there: most leases have far fewer than may be deleted at a time.
             Command::DeleteAttached(lease, count, reply) => {
-                reply.weight_bytes + self.attached(*lease, *count) * DETACHED_KEY_BYTES
+                reply.weight_bytes + self.attached(*lease, *count) * DELETED_KEY_BYTES
             }
         }
     }
@@ -190,7 +190,7 @@ impl Sequencer {
     /// About how many bytes the events of a command have.
     fn event_bytes_of(&self, command: &Command) -> usize {
         match command {
-            Command::Txn(txn, _) => event_bytes(txn),
+            Command::Txn(txn, reply) => event_bytes(txn) + reply.doomed_keys * EVENT_BYTES,
             Command::DeleteAttached(lease, count, _) => self.attached(*lease, *count) * EVENT_BYTES,
         }
     }

@@ -149,8 +149,7 @@ impl UserKeys {
 
     /// How many keys the partition at this place has.
     pub fn keys_of(&self, place: usize) -> usize {
-        let range = self.shared.look_up(|map| map.range(place));
-        self.shared.state.read().index.count(&range, self.shared.published())
+        self.keys_in(&self.shared.look_up(|map| map.range(place)))
     }
 
     /// What became visible of the partition at this place in this process.
@@ -198,8 +197,7 @@ impl UserKeys {
 
     /// How many keys exist.
     pub fn key_count(&self) -> usize {
-        let state = self.shared.state.read();
-        state.index.count(&KeyRange::all(), self.shared.published())
+        self.keys_in(&KeyRange::all())
     }
 
     /// What waits for the partition's sequencer now.
@@ -235,7 +233,9 @@ impl UserKeys {
         let weight_bytes = weight_of(&txn);
         let (commands, partitions) =
             self.shared.look_up(|map| (self.commands.for_txn(&txn, map), map.count()));
-        let command = |reply| Command::Txn(txn, Reply { partitions, ..reply });
+        // One that deletes more is refused.
+        let doomed_keys = self.keys_in_deleted_ranges(&txn).min(self.shared.batch.txn_changes_max);
+        let command = |reply| Command::Txn(txn, Reply { doomed_keys, partitions, ..reply });
         let mut evaluated = self.ask(&commands, weight_bytes, command).await?;
         evaluated.branch.select();
         self.answers_with(evaluated.revision);
@@ -387,6 +387,20 @@ impl UserKeys {
         self.shared.subscribe()
     }
 
+    /// Of both branches. Deletions of single keys, which is all that Kubernetes makes, do not look at the index.
+    fn keys_in_deleted_ranges(&self, txn: &Txn) -> usize {
+        let of_op = |op: &Op| match op {
+            Op::Delete(DeleteOp { range, .. }) if !range.is_single() => self.keys_in(range),
+            Op::Txn(nested) => self.keys_in_deleted_ranges(nested),
+            Op::Range(_) | Op::Put(_) | Op::Delete(_) => 0,
+        };
+        txn.success.iter().chain(&txn.failure).map(of_op).sum()
+    }
+
+    fn keys_in(&self, range: &KeyRange) -> usize {
+        self.shared.state.read().index.count(range, self.shared.published())
+    }
+
     fn pin_for(&self, txn: &Txn) -> Result<Option<Pin>, TxnFailure> {
         let Some(lowest) = lowest_read(txn, self.published()) else { return Ok(None) };
         if !self.shared.pins.are_counted() {
@@ -419,7 +433,7 @@ impl UserKeys {
         let room = self.room.clone().acquire_many_owned(permits).await.map_err(|_| stopping())?;
         let place = commands.reserve().await.map_err(|_| stopping())?;
         let (to, answer) = oneshot::channel();
-        place.send(command(Reply { to, room, weight_bytes, partitions: 0, traced }));
+        place.send(command(Reply { to, room, weight_bytes, doomed_keys: 0, partitions: 0, traced }));
         let lost = || TxnFailure::Undetermined("the store stopped before it answered".to_owned());
         answer.await.unwrap_or_else(|_| Err(lost()))
     }

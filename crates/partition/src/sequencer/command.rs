@@ -27,6 +27,8 @@ pub(crate) struct Reply<T> {
     pub(crate) to: oneshot::Sender<Result<T, TxnFailure>>,
     pub(crate) room: OwnedSemaphorePermit,
     pub(crate) weight_bytes: usize,
+    /// How many keys the ranges had that a transaction may delete, when it came: its request does not tell.
+    pub(crate) doomed_keys: usize,
     /// How many partitions were known when the command was sent where it is: it belongs there as long as there are no more.
     pub(crate) partitions: usize,
     /// Of a request that is traced.
@@ -129,7 +131,7 @@ pub(super) fn may_change(txn: &Txn) -> bool {
     })
 }
 
-/// About how many bytes the events of the larger branch have. A range that is deleted counts as one key.
+/// About how many bytes the events of the larger branch have. A range that is deleted counts as one key: see [`Reply::doomed_keys`].
 pub(super) fn event_bytes(txn: &Txn) -> usize {
     let of_op = |op: &Op| match op {
         Op::Range(_) => 0,

@@ -12,7 +12,7 @@ use engine::fault::{Delay, FaultEngine, ReadFault};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use layout::map::PartitionMap;
-use model::{KeyRange, LeaseId, Op, RangeOp, ReadRevision, Txn};
+use model::{DeleteOp, KeyRange, LeaseId, Op, RangeOp, ReadRevision, Txn};
 use partition::{BatchKind, BatchLimits, ChunkLimits, Gate, Settings, Store};
 use tokio::sync::{mpsc, oneshot};
 
@@ -131,6 +131,21 @@ async fn a_batch_waits_at_the_gate_without_revisions() {
         assert_eq!(machine.put("b", "passes").await.get(), 2);
     });
     assert_eq!((late.get(), machine.store.keys.waiting().batches), (3, 0));
+}
+
+#[tokio::test]
+async fn a_range_that_is_deleted_weighs_as_much_as_its_keys() {
+    let machine = Machine::start_by(Arc::default(), narrow(&[])).await;
+    let puts = (0..300).map(|number| put_op(&format!("{number:03}"), "", LeaseId::NONE));
+    machine.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap();
+    let (gate, mut asked) = mpsc::unbounded_channel();
+    machine.store.admit_through(Arc::new(Closed(gate)));
+    let all = Txn::only(Op::Delete(DeleteOp { range: KeyRange::all(), return_previous: false }));
+    for wanted in [(BatchKind::LargeObjects, 301 * 100), (BatchKind::Light, 100)] {
+        let admitted = asked.recv().map(|batch| batch.map(|(kind, bytes, _)| (kind, bytes)));
+        let (deleted, admitted) = tokio::join!(machine.txn(all.clone()), admitted);
+        assert_eq!((deleted.is_ok(), admitted), (true, Some(wanted)));
+    }
 }
 
 #[tokio::test]
