@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::error::OpenError;
 use crate::fs::{Fs, RealFs};
 use crate::log::{Log, LogParts};
-use crate::queue::{Commit, Request, batch_bytes};
+use crate::queue::{Commit, Request};
 use crate::read::Reach;
 use crate::recover::{lock, recover};
 use crate::shared::{Shared, Stats};
@@ -166,7 +166,7 @@ impl Engine for EmbeddedEngine {
             let reason = self.shared.queue.closed().unwrap_or_else(|| "the engine was closed".to_owned());
             CommitError::Closed(reason)
         };
-        let Some(room) = self.shared.queue.room(batch_bytes(&batch)).await else { return Err(closed()) };
+        let Some(room) = self.shared.queue.room(batch.bytes()).await else { return Err(closed()) };
         let (answer, answered) = oneshot::channel();
         let commit = Commit { batch, answer, _room: Some(room) };
         if self.shared.queue.push(Request::Commit(commit)).is_err() {

@@ -135,7 +135,7 @@ impl Queue {
         while group.len() < GROUP_BATCHES_MAX && bytes < GROUP_BYTES_MAX {
             let Some(request) = inner.waiting.pop_front() else { break };
             if let Request::Commit(commit) = &request {
-                bytes += batch_bytes(&commit.batch);
+                bytes += commit.batch.bytes();
             }
             group.push(request);
         }
@@ -163,13 +163,4 @@ impl Queue {
     pub(crate) fn closed(&self) -> Option<String> {
         self.inner.lock().closed.clone()
     }
-}
-
-/// The bytes of a batch's keys and values.
-pub(crate) fn batch_bytes(batch: &Batch) -> usize {
-    let bytes = |write: &engine::Write| match write {
-        engine::Write::Put(key, value) | engine::Write::Insert(key, value) => key.len() + value.len(),
-        engine::Write::Delete(key) => key.len(),
-    };
-    batch.writes.iter().map(bytes).sum()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, Usage, Write};
+use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, Usage};
 use futures_util::future::{BoxFuture, try_join_all};
 use thiserror::Error;
 use tokio::task::JoinSet;
@@ -148,8 +148,7 @@ impl Engine for TikvEngine {
             return Ok(());
         }
         self.shared.commit_batch(&batch).await?;
-        let bytes: usize = batch.writes.iter().map(Write::size).sum();
-        self.shared.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.shared.written_bytes.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
         Ok(())
     }
 

@@ -57,6 +57,15 @@ impl Batch {
     pub fn delete(&mut self, key: impl Into<Bytes>) {
         self.writes.push(Write::Delete(key.into()));
     }
+
+    /// The bytes of its keys and values.
+    pub fn bytes(&self) -> usize {
+        let bytes = |write: &Write| match write {
+            Write::Put(key, value) | Write::Insert(key, value) => key.len() + value.len(),
+            Write::Delete(key) => key.len(),
+        };
+        self.writes.iter().map(bytes).sum()
+    }
 }
 
 impl Write {
@@ -64,14 +73,6 @@ impl Write {
     pub fn key(&self) -> &Bytes {
         match self {
             Write::Put(key, _) | Write::Insert(key, _) | Write::Delete(key) => key,
-        }
-    }
-
-    /// The bytes of its key and value.
-    pub fn size(&self) -> usize {
-        match self {
-            Write::Put(key, value) | Write::Insert(key, value) => key.len() + value.len(),
-            Write::Delete(key) => key.len(),
         }
     }
 }

@@ -140,7 +140,7 @@ impl LogWriter {
                 let last = offer.writes.len() - 1;
                 offer.writes.swap(place, last);
             }
-            let bytes: usize = offer.writes.iter().map(Write::size).sum();
+            let bytes = offer.bytes();
             match self.engine.commit(offer).await {
                 Ok(()) => return Ok(()),
                 Err(CommitError::NoSpace(reason)) => return Err(AppendError::NoSpace(reason)),
