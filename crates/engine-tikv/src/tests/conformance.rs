@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::cluster::Cluster;
 
-/// TiKV takes 8 MiB in one entry of its log, with all that is around the value; the one of the tests 6 MiB.
+/// TiKV takes 8 MiB in one entry of its log, with all that is around the value.
 const VALUE_BYTES_MAX: usize = 5 << 20;
 /// What a slow machine commits in some seconds.
 const LARGE_BATCH_WRITES: usize = 2_000;

@@ -91,6 +91,29 @@ async fn a_store_that_has_no_space_for_a_rollback_is_not_waited_for_once_more() 
     assert_eq!(cluster.calls("KvBatchRollback").await, 2, "one for each of two transactions");
 }
 
+/// The slot of the largest deletion has up to 7.9 MB.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_just_below_an_entry_of_tikvs_log_is_taken_and_a_larger_one_is_refused_once() {
+    let cluster = Cluster::with_faults();
+    let (slot, beside) = (cluster.key("slot"), cluster.key("beside"));
+    let engine = connect(&cluster, PacedClock::Slow).await;
+    let with_slot_of = |bytes| {
+        let mut batch = Batch::new();
+        batch.insert(slot.clone(), vec![7; bytes]);
+        batch.put(beside.clone(), vec![7; PART_BYTES_MAX]);
+        batch
+    };
+    let answer = engine.commit(with_slot_of(8 << 20)).await;
+    assert!(
+        matches!(&answer, Err(CommitError::Unavailable(why)) if why.contains("raft-entry-max-size")),
+        "{answer:?}"
+    );
+    assert_eq!(values(&engine, &[&slot, &beside]).await, [None, None]);
+    assert_eq!(cluster.calls("KvBatchRollback").await, 2, "the parts of one transaction");
+    assert_eq!(engine.commit(with_slot_of(8_000_000)).await, Ok(()));
+    assert_eq!(values(&engine, &[&slot]).await[0].as_ref().map(|value| value.len()), Some(8_000_000));
+}
+
 /// A busy store does not say that its region has moved: only who asks PD again gets away from it.
 async fn busy_until_pd_is_asked<T: Debug>(
     cluster: &Cluster,
