@@ -1,5 +1,7 @@
 use bytes::Bytes;
 
+use crate::UnavailableSpans;
+
 /// Writes that are applied all together or not at all. Each key occurs at most once.
 ///
 /// An engine may find out what became of a batch whose outcome is unclear by what the key of its first insert holds. So
@@ -11,6 +13,9 @@ pub struct Batch {
     pub writes: Vec<Write>,
     /// What the batch is for, which decides what it may still do on an engine that is full or busy.
     pub class: BatchClass,
+    /// Whether it is to be refused as soon as it is known to need a part of the engine that is [unavailable](crate::Engine::unavailable).
+    /// For who holds up others, and can make a batch without that part.
+    pub is_impatient: bool,
 }
 
 /// One write of a batch.
@@ -56,6 +61,11 @@ impl Batch {
     /// Adds a deletion.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
         self.writes.push(Write::Delete(key.into()));
+    }
+
+    /// Whether it writes to any of these spans.
+    pub fn needs(&self, spans: &UnavailableSpans) -> bool {
+        self.writes.iter().any(|write| spans.contains(write.key()))
     }
 
     /// The bytes of its keys and values.

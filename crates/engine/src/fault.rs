@@ -24,8 +24,8 @@ use self::hold::{Gate, HoldPoint};
 use self::plan::Plan;
 pub use self::plan::{CommitFault, FaultCounts, FaultRates, ReadFault};
 use crate::{
-    Batch, CommitError, Engine, FilePlace, KeySpan, Limits, ReadError, Scan, ScanPage, Snapshot, Usage,
-    Verified,
+    Batch, CommitError, Engine, FilePlace, KeySpan, Limits, ReadError, Scan, ScanPage, Snapshot,
+    UnavailableSpans, Usage, Verified,
 };
 
 /// Batches that wait to be applied late; one more pushes the oldest into the engine.
@@ -52,6 +52,8 @@ struct Shared {
     is_clock_silent: AtomicBool,
     prepared: Mutex<Option<Bytes>>,
     bulk_bytes: AtomicUsize,
+    /// Where no commit gets through, and whether that is known yet.
+    down: Mutex<(UnavailableSpans, bool)>,
 }
 
 /// A batch whose outcome was reported as unknown and that is yet to be applied.
@@ -81,6 +83,7 @@ impl FaultEngine {
             is_clock_silent: AtomicBool::new(false),
             prepared: Mutex::default(),
             bulk_bytes: AtomicUsize::new(0),
+            down: Mutex::default(),
         };
         FaultEngine { inner, shared: Arc::new(shared) }
     }
@@ -106,9 +109,15 @@ impl FaultEngine {
         self.shared.is_clock_silent.store(true, Ordering::Relaxed);
     }
 
+    /// Each batch with a key in these spans is refused from now on. They are [`Engine::unavailable`] when an impatient one was.
+    pub fn take_down(&self, spans: impl IntoIterator<Item = KeySpan>) {
+        *self.shared.down.lock() = (spans.into_iter().collect(), false);
+    }
+
     /// Ends all faults: drops the script and the rates. Batches that are still to be applied late stay so.
     pub fn heal(&self) {
         self.shared.plan.lock().heal();
+        self.take_down([]);
         self.shared.is_clock_silent.store(false, Ordering::Relaxed);
     }
 
@@ -183,6 +192,7 @@ impl FaultEngine {
     }
 
     async fn commit_with(&self, batch: Batch, fault: CommitFault) -> Result<(), CommitError> {
+        self.shared.meet_what_is_down(&batch)?;
         match fault {
             CommitFault::Pass => self.inner.commit(batch).await,
             CommitFault::Delay(length) => {
@@ -215,6 +225,15 @@ impl Shared {
             Some(delay) => delay(length).await,
             None => tokio::task::yield_now().await,
         }
+    }
+
+    fn meet_what_is_down(&self, batch: &Batch) -> Result<(), CommitError> {
+        let (down, is_known) = &mut *self.down.lock();
+        if !batch.needs(down) {
+            return Ok(());
+        }
+        *is_known |= batch.is_impatient;
+        Err(CommitError::Unavailable("injected fault: a part is down".into()))
     }
 
     async fn meet_read_fault(&self) -> Result<(), ReadError> {
@@ -296,6 +315,13 @@ impl Engine for FaultEngine {
 
     fn take_unreached(&self) -> Vec<Bytes> {
         self.inner.take_unreached()
+    }
+
+    fn unavailable(&self) -> UnavailableSpans {
+        match &*self.shared.down.lock() {
+            (down, true) => down.clone(),
+            (_, false) => self.inner.unavailable(),
+        }
     }
 
     fn usage(&self) -> Usage {

@@ -19,6 +19,7 @@ pub mod fault;
 mod memory;
 mod scan;
 mod seed;
+mod unavailable;
 
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ pub use batch::{Batch, BatchClass, Write};
 pub use error::{CommitError, ReadError};
 pub use memory::MemoryEngine;
 pub use scan::{Direction, KeySpan, Pages, Scan, ScanPage, successor};
+pub use unavailable::UnavailableSpans;
 
 /// An ordered, transactional byte store. Shared by everything that reads or writes.
 #[async_trait]
@@ -111,6 +113,14 @@ pub trait Engine: Send + Sync + 'static {
     /// An engine that is on one machine has none.
     fn take_unreached(&self) -> Vec<Bytes> {
         Vec::new()
+    }
+
+    /// Where this process knows that no commit gets through at present, though others may. It finds that out with a batch that
+    /// [is impatient](Batch::is_impatient), and finds out by itself when it is over. Advice: no outcome depends on it. Cheap: no I/O.
+    ///
+    /// An engine that is on one machine has none.
+    fn unavailable(&self) -> UnavailableSpans {
+        UnavailableSpans::default()
     }
 
     /// What the engine takes; the same for as long as it lives. Cheap: no I/O.

@@ -10,7 +10,7 @@ mod tenure;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use base::TaskKind;
+use base::{Shutdown, TaskKind};
 use layout::log::{Epoch, Incarnation, PartitionId};
 use model::LeaseId;
 use parking_lot::Mutex;
@@ -138,8 +138,7 @@ impl Assignments {
             // It has given that line up, and this process may never hear its end.
             before.tenures.lock().clear();
         }
-        let stopping = self.office().map(|office| office.opening.world.supervisor.shutdown().clone());
-        let stopping = stopping.unwrap_or_default();
+        let stopping = self.leader_stopping();
         let mut is_known = true;
         loop {
             let message = tokio::select! {
@@ -295,6 +294,11 @@ impl Assignments {
                 *known = owner;
             }
         });
+    }
+
+    /// Begins when this process stops, if it leads by now; else never.
+    pub(crate) fn leader_stopping(&self) -> Shutdown {
+        self.office().map(|office| office.opening.world.supervisor.shutdown().clone()).unwrap_or_default()
     }
 
     pub(crate) fn office(&self) -> Option<&Office> {

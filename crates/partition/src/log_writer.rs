@@ -102,7 +102,12 @@ impl LogWriter {
 
     /// See [`Engine::prepare`]. Not while a record is on its way, as that borrows the pen (R15).
     pub(crate) fn prepare(&self) {
-        self.engine.prepare(self.space.log_key(self.partition, self.next));
+        self.engine.prepare(self.next_key());
+    }
+
+    /// The key of the next slot.
+    pub(crate) fn next_key(&self) -> Bytes {
+        self.space.log_key(self.partition, self.next)
     }
 
     /// Writes the next slot together with what `writes` makes (the same each time), atomically and durably;
@@ -117,7 +122,8 @@ impl LogWriter {
         writes: impl Fn() -> Vec<Write>,
     ) -> Result<Slot, AppendError> {
         let slot = self.next;
-        append_to_all(&mut [self], vec![body], revision, class, writes).await.map(|()| slot)
+        let records = || Batch { writes: writes(), class, ..Batch::new() };
+        append_to_all(&mut [self], vec![body], revision, records).await.map(|()| slot)
     }
 
     /// Offers a batch to the engine until its outcome is certain. `slots` are the records that it inserts, this log's
@@ -126,33 +132,29 @@ impl LogWriter {
         &mut self,
         slots: &[(Bytes, Bytes)],
         batch: u64,
-        class: BatchClass,
-        writes: impl Fn() -> Vec<Write>,
+        records: impl Fn() -> Batch,
     ) -> Result<(), AppendError> {
+        // Made anew for each offer: a second one is rare, and a copy at hand would cost every batch.
+        let offer = || with_slots(records(), slots);
         let (mut pause, slow_from) = (PAUSE_FIRST, self.now() + SLOW_REFUSAL_TIME_MIN);
         for offers_left in (0..OFFERS_MAX).rev() {
-            // Made anew for each offer: a second one is rare, and a copy at hand would cost every batch.
-            let mut offer = Batch { writes: writes(), class };
-            for (place, (key, record)) in slots.iter().enumerate() {
-                // An engine may treat the first record as the one that decides.
-                let take = if is_planted(PlantedBug::SlotOverwritten) { Write::Put } else { Write::Insert };
-                offer.writes.push(take(key.clone(), record.clone()));
-                let last = offer.writes.len() - 1;
-                offer.writes.swap(place, last);
-            }
-            let bytes = offer.bytes();
-            match self.engine.commit(offer).await {
+            let offered = offer();
+            let (bytes, is_impatient) = (offered.bytes(), offered.is_impatient);
+            match self.engine.commit(offered).await {
                 Ok(()) => return Ok(()),
                 Err(CommitError::NoSpace(reason)) => return Err(AppendError::NoSpace(reason)),
                 Err(CommitError::Closed(reason)) => return Err(AppendError::Closed(reason)),
                 Err(CommitError::Unavailable(reason)) => {
                     let is_slow = self.now() >= slow_from;
                     if is_slow {
-                        // Its clients have most likely timed out, and so nobody else will say why.
+                        // Its clients may have timed out, and then nobody else says why.
                         let partition = self.partition.0;
                         warn!(partition, bytes, error = reason, "the engine has refused a batch");
                     }
-                    if offers_left == 0 || (is_slow && bytes >= HUGE_BATCH_BYTES) {
+                    if offers_left == 0
+                        || (is_slow && bytes >= HUGE_BATCH_BYTES)
+                        || (is_impatient && offer().needs(&self.engine.unavailable()))
+                    {
                         return Err(AppendError::Refused(reason));
                     }
                     self.pause(&mut pause).await;
@@ -235,7 +237,8 @@ impl LogWriter {
     async fn fill(&mut self) -> Result<bool, AppendError> {
         let filler = self.next_batch();
         let (key, record) = self.record(filler, self.revision, Body::Filler);
-        let batch = Batch { writes: vec![Write::Insert(key, record)], class: BatchClass::Urgent };
+        let batch =
+            Batch { writes: vec![Write::Insert(key, record)], class: BatchClass::Urgent, ..Batch::new() };
         match self.engine.commit(batch).await {
             Ok(()) => {
                 self.advance(self.revision);
@@ -250,7 +253,7 @@ impl LogWriter {
     async fn occupant(&self, batch: u64) -> Result<Occupant, ReadError> {
         let corrupt = |error: Damaged| ReadError::Corrupt(error.to_string());
         let snapshot = self.engine.snapshot().await?;
-        let key = self.space.log_key(self.partition, self.next);
+        let key = self.next_key();
         let Some(value) = snapshot.get(&key).await? else {
             let record = snapshot.get(&self.space.reclaimed_key(self.partition)).await?;
             let trimmed = reclaimed_in(record, &self.space, self.partition).map_err(corrupt)?.trimmed_through;
@@ -267,7 +270,7 @@ impl LogWriter {
     }
 
     fn record(&self, batch: u64, revision: Revision, body: Body) -> (Bytes, Bytes) {
-        let key = self.space.log_key(self.partition, self.next);
+        let key = self.next_key();
         let record = LogRecord { epoch: self.epoch, owner: self.owner, batch, revision, body };
         let value = self.space.encode_log(&key, &record);
         (key, value)
@@ -293,7 +296,18 @@ impl LogWriter {
     }
 }
 
-/// Writes the next slot of each of these logs, which one process holds, with one body each, together with what `writes`
+/// A batch that also inserts these slots, in its first places: an engine may treat the first record as the one that decides.
+fn with_slots(mut batch: Batch, slots: &[(Bytes, Bytes)]) -> Batch {
+    let take = if is_planted(PlantedBug::SlotOverwritten) { Write::Put } else { Write::Insert };
+    for (place, (key, record)) in slots.iter().enumerate() {
+        batch.writes.push(take(key.clone(), record.clone()));
+        let last = batch.writes.len() - 1;
+        batch.writes.swap(place, last);
+    }
+    batch
+}
+
+/// Writes the next slot of each of these logs, which one process holds, with one body each, together with what `records`
 /// makes: all or nothing. As [`LogWriter::append`] otherwise.
 ///
 /// The slots stand and fall together, so that the first of them tells what became of all: a filler there keeps the others
@@ -302,8 +316,7 @@ pub(crate) async fn append_to_all(
     logs: &mut [&mut LogWriter],
     bodies: Vec<Body>,
     revision: Revision,
-    class: BatchClass,
-    writes: impl Fn() -> Vec<Write>,
+    records: impl Fn() -> Batch,
 ) -> Result<(), AppendError> {
     let (mut slots, mut batches) = (Vec::with_capacity(logs.len()), Vec::with_capacity(logs.len()));
     for (log, body) in logs.iter_mut().zip(bodies) {
@@ -313,7 +326,7 @@ pub(crate) async fn append_to_all(
         batches.push(batch);
     }
     let committed = match logs.first_mut().zip(batches.first()) {
-        Some((first, &batch)) => first.offer(&slots, batch, class, writes).await,
+        Some((first, &batch)) => first.offer(&slots, batch, records).await,
         // Only a slot proves anything. A leader has the log of each partition that it has made, before that is known.
         None => Err(AppendError::Deposed("another process has split the partitions".to_owned())),
     };

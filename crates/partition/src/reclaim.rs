@@ -222,7 +222,7 @@ impl Reclaimer {
     async fn commit(&mut self, Part { deletes, through }: Part) -> Result<(), ReadFailure> {
         let (space, id) = (&self.shared.space, self.partition);
         let reclaimed = through.map(|slot| Reclaimed { changes_through: slot, trimmed_through: slot });
-        let mut batch = Batch { writes: Vec::with_capacity(deletes.len() + 1), class: BatchClass::Reclaim };
+        let mut batch = Batch { class: BatchClass::Reclaim, ..Batch::new() };
         if let Some(reclaimed) = reclaimed {
             batch.put(space.reclaimed_key(id), space.encode_reclaimed(id, reclaimed));
         }

@@ -55,7 +55,11 @@ impl Shared {
     async fn delete_all(&self, mut deletes: Vec<Write>) -> Result<(), ReadFailure> {
         while !deletes.is_empty() {
             let rest = deletes.split_off(deletes.len().min(DELETES_PER_BATCH_MAX));
-            let batch = Batch { writes: std::mem::replace(&mut deletes, rest), class: BatchClass::Reclaim };
+            let batch = Batch {
+                writes: std::mem::replace(&mut deletes, rest),
+                class: BatchClass::Reclaim,
+                ..Batch::new()
+            };
             match self.engine.commit(batch).await {
                 Ok(()) => {}
                 Err(CommitError::Closed(reason)) => return Err(ReadFailure::Closed(reason)),

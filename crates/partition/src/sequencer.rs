@@ -12,6 +12,7 @@ mod evaluating;
 mod reach;
 mod settling;
 mod turns;
+mod unavailable;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -34,11 +35,12 @@ use crate::state::{AtHand, Shared};
 use crate::traced::{Step, Traced};
 use crate::values::Found;
 pub use command::Detached;
-pub(crate) use command::{Command, Done, Evaluated, Reply};
+pub(crate) use command::{Answer, Command, Done, Evaluated, Reply};
 use command::{EVENT_BYTES, event_bytes, may_change};
 pub(crate) use reach::{Reach, SendAgain};
 pub(crate) use turns::BatchTurns;
 pub use turns::{BatchKind, Gate};
+pub(crate) use unavailable::UNAVAILABLE;
 
 /// A batch takes at most this many transactions: enough to share an fsync among all that wait, few enough that the
 /// first of them does not wait long for the evaluation of the last.
@@ -226,10 +228,8 @@ impl Sequencer {
     ) -> Result<(), Failure> {
         // A log or a turn may have been held by a batch that was stuck.
         commands.retain(|command| !command.is_abandoned());
-        if commands.is_empty() {
-            return Ok(());
-        }
-        loop {
+        self.put_off(&mut commands, &mut held);
+        while !commands.is_empty() {
             let mut round = match self.begin(&commands, &held).await {
                 Ok(round) => round,
                 Err(reason) => {
@@ -247,9 +247,13 @@ impl Sequencer {
                 Err(AppendError::NoSpace(reason)) if round.puts() => {
                     commands = self.refuse_puts(round, &reason)
                 }
+                Err(AppendError::Refused(reason)) if !self.shared.engine.unavailable().is_empty() => {
+                    commands = self.after_refusal(round, &mut held, reason)
+                }
                 outcome => return self.settle(round, outcome, &held),
             }
         }
+        Ok(())
     }
 
     /// Numbers are taken for all that may need one, and only while the logs are held: whatever was acknowledged before a

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use base::{Failure, TaskKind};
-use engine::{BatchClass, Write};
+use engine::{Batch, BatchClass, Write};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use layout::map::{BadSplits, PartitionMap};
 use layout::meta::Reclaimed;
@@ -123,10 +123,11 @@ impl Splitting {
         map: &PartitionMap,
     ) -> Result<(), Broken> {
         let (space, (_, newest)) = (&self.shared.space, parent.end());
-        let writes = || vec![Write::Put(space.partitions_key(), space.encode_partitions(map))];
+        let writes = vec![Write::Put(space.partitions_key(), space.encode_partitions(map))];
+        let records = Batch { writes, class: BatchClass::Reclaim, ..Batch::new() };
         let logs = &mut [&mut **parent, child];
         let bodies = vec![Body::Filler, Body::Takeover];
-        match append_to_all(logs, bodies, newest, BatchClass::Reclaim, writes).await {
+        match append_to_all(logs, bodies, newest, || records.clone()).await {
             Ok(()) => Ok(()),
             Err(AppendError::Refused(reason)) => Err(Broken::Split(SplitFailure::Unavailable(reason))),
             Err(AppendError::NoSpace(reason)) => Err(Broken::Split(SplitFailure::NoSpace(reason))),

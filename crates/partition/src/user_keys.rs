@@ -3,6 +3,7 @@ mod answered;
 mod leases;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{Clock, PlantedBug, before, is_planted};
 use bytes::Bytes;
@@ -27,7 +28,7 @@ use crate::reader::View;
 use crate::role::{Confirmed, Role};
 use crate::rooms::Rooms;
 use crate::route::only_touched;
-use crate::sequencer::{Command, Reply};
+use crate::sequencer::{Answer, Command, Reply, UNAVAILABLE};
 use crate::splitting::{SplitFailure, Splitting};
 use crate::state::{Follower, PartitionLoad, Shared};
 use crate::traced::Traced;
@@ -39,6 +40,11 @@ use answered::Answered;
 pub(crate) const WAITING_BYTES_MAX: usize = 128 << 20;
 /// The room in the queue is counted in pieces of this size.
 pub(crate) const ROOM_BYTES_PER_PERMIT: usize = 1 << 10;
+/// Until which age a transaction is sent again that needs a part of the engine which is unavailable. Less than a request may take: so its
+/// client hears that it has not happened.
+const PUT_OFF_TIME_MAX: Duration = Duration::from_secs(6);
+/// And after which pause.
+const PUT_OFF_PAUSE: Duration = Duration::from_millis(200);
 
 const ROOM_PERMITS: usize = WAITING_BYTES_MAX / ROOM_BYTES_PER_PERMIT;
 
@@ -224,7 +230,35 @@ impl UserKeys {
     }
 
     /// As [`UserKeys::txn`], for who wants to know how large the answer is before it is in memory.
-    pub async fn carry_out(&self, txn: Txn) -> Result<CarriedOut<'_>, TxnFailure> {
+    pub async fn carry_out(&self, mut txn: Txn) -> Result<CarriedOut<'_>, TxnFailure> {
+        let deadline = self.clock.now() + PUT_OFF_TIME_MAX;
+        loop {
+            txn = match self.submit(txn).await? {
+                (Answer::Evaluated(mut evaluated), pin) => {
+                    evaluated.branch.select();
+                    self.answers_with(evaluated.revision);
+                    return Ok(CarriedOut { keys: self, evaluated, pin });
+                }
+                (Answer::PutOff(txn), _) => txn,
+            };
+            // Boxed: it is rare, and each write would take room for it.
+            Box::pin(self.pause_before_next_try(deadline)).await?;
+        }
+    }
+
+    /// Fails where a transaction that was put off gets no further try. A leader that stops keeps the lead until each is answered.
+    async fn pause_before_next_try(&self, deadline: Duration) -> Result<(), TxnFailure> {
+        let (now, stopping) = (self.clock.now(), self.assignments.leader_stopping());
+        if now >= deadline
+            || before(self.clock.as_ref(), now + PUT_OFF_PAUSE, stopping.begun()).await.is_some()
+        {
+            return Err(TxnFailure::Unavailable(UNAVAILABLE.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Sends a transaction to its sequencer, once.
+    async fn submit(&self, txn: Txn) -> Result<(Answer, Option<Pin>), TxnFailure> {
         if !self.carries_out(&txn) {
             return Err(TxnFailure::Elsewhere);
         }
@@ -236,10 +270,7 @@ impl UserKeys {
         // One that deletes more is refused.
         let doomed_keys = self.keys_in_deleted_ranges(&txn).min(self.shared.batch.txn_changes_max);
         let command = |reply| Command::Txn(txn, Reply { doomed_keys, partitions, ..reply });
-        let mut evaluated = self.ask(&commands, weight_bytes, command).await?;
-        evaluated.branch.select();
-        self.answers_with(evaluated.revision);
-        Ok(CarriedOut { keys: self, evaluated, pin })
+        Ok((self.ask(&commands, weight_bytes, command).await?, pin))
     }
 
     /// A view of the state that `at` asks for: exact, and with everything that was acknowledged before the call, also by

@@ -7,7 +7,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::{Clock, PlantedBug, is_planted};
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine, KeySpan, MemoryEngine, ReadError, Scan, ScanPage, Snapshot, Usage};
+use engine::{
+    Batch, CommitError, Engine, KeySpan, MemoryEngine, ReadError, Scan, ScanPage, Snapshot, UnavailableSpans,
+    Usage, successor,
+};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -153,6 +156,20 @@ pub(crate) struct SimEngine {
     pub(crate) disk: Arc<Disk>,
     /// That of the process's machine, which an engine must not take for the one that all share.
     pub(crate) clock: MachineClock,
+    /// What it takes for unavailable, and until when.
+    pub(crate) down: Mutex<(UnavailableSpans, Duration)>,
+}
+
+impl SimEngine {
+    /// Blames a refusal on one of the batch's keys, for a time that is mostly shorter than its client waits.
+    fn blame_one_of(&self, keys: &[Bytes]) {
+        let world = &self.disk.world;
+        let start = world.pick(keys).clone();
+        let span = KeySpan { end: Some(successor(&start)), start };
+        let length = Duration::from_millis(*world.pick(&[1, 30, 30, 300, 300, 8_000]));
+        world.tell(|| format!("{} is unavailable for {length:?}", span.start.escape_ascii()));
+        *self.down.lock() = (UnavailableSpans::from_iter([span]), world.now() + length);
+    }
 }
 
 #[async_trait]
@@ -165,10 +182,23 @@ impl Engine for SimEngine {
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
-        let (answer, answered) = oneshot::channel();
+        let keys = batch.writes.iter().filter(|_| batch.is_impatient).map(|write| write.key().clone());
+        let (keys, (answer, answered)) = (Vec::from_iter(keys), oneshot::channel());
         self.disk.world.spawn(Group::WORLD, self.disk.clone().travel(batch, answer));
         let lost = || CommitError::Undetermined("simulated: the connection broke".to_owned());
-        answered.await.unwrap_or_else(|_| Err(lost()))
+        let outcome = answered.await.unwrap_or_else(|_| Err(lost()));
+        if matches!(outcome, Err(CommitError::Unavailable(_)))
+            && !keys.is_empty()
+            && self.disk.world.chance(500)
+        {
+            self.blame_one_of(&keys);
+        }
+        outcome
+    }
+
+    fn unavailable(&self) -> UnavailableSpans {
+        let (spans, until) = &*self.down.lock();
+        if self.disk.world.now() < *until { spans.clone() } else { UnavailableSpans::default() }
     }
 
     async fn split_points(&self, range: KeySpan, pieces: usize) -> Result<Vec<Bytes>, ReadError> {

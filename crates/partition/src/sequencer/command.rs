@@ -17,7 +17,7 @@ pub(super) const EVENT_BYTES: usize = 100;
 
 /// What the sequencer is asked to do.
 pub(crate) enum Command {
-    Txn(Txn, Reply<Evaluated>),
+    Txn(Txn, Reply<Answer>),
     /// Delete up to so many of the partition's keys that hang on a lease.
     DeleteAttached(LeaseId, usize, Reply<Detached>),
 }
@@ -33,6 +33,13 @@ pub(crate) struct Reply<T> {
     pub(crate) partitions: usize,
     /// Of a request that is traced.
     pub(crate) traced: Option<Box<Traced>>,
+}
+
+/// What became of a transaction that has not failed.
+pub(crate) enum Answer {
+    Evaluated(Evaluated),
+    /// Nothing: it needs a part of the engine that is unavailable. Who has sent it may do so again.
+    PutOff(Txn),
 }
 
 /// The outcome of a transaction, its ranges still to be loaded.
@@ -56,7 +63,7 @@ pub struct Detached {
 pub(crate) enum Done {
     Txn {
         txn: Txn,
-        reply: Reply<Evaluated>,
+        reply: Reply<Answer>,
         /// A failure too is only true once what it was seen on is durable.
         answer: Result<Evaluated, TxnFailure>,
         puts: bool,
@@ -73,7 +80,7 @@ impl Done {
     /// Gives the answer.
     pub(crate) fn answer(self) {
         match self {
-            Done::Txn { reply, answer, .. } => reply.answer(answer),
+            Done::Txn { reply, answer, .. } => reply.answer(answer.map(Answer::Evaluated)),
             Done::Detached { reply, answer, .. } => reply.answer(Ok(answer)),
         }
     }

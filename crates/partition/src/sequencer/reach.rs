@@ -156,7 +156,7 @@ async fn hold_all(logs: Vec<SharedLog>) -> Option<Vec<HeldLog>> {
 }
 
 /// The places of the partitions that some command reads or writes.
-fn touched_by(commands: &[Command], map: &PartitionMap) -> BTreeSet<usize> {
+pub(super) fn touched_by(commands: &[Command], map: &PartitionMap) -> BTreeSet<usize> {
     let places = commands.iter().flat_map(|command| match command {
         Command::Txn(txn, _) => touched(txn, map),
         Command::DeleteAttached(..) => (0..map.count()).collect(),

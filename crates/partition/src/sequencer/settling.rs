@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base::Failure;
 use bytes::Bytes;
-use engine::{BatchClass, Write};
+use engine::{Batch, BatchClass, Write};
 use layout::KeySpace;
 use layout::log::{Body, PartitionId, Slot};
 use model::{Change, ChangeKind, Event, Key, Revision};
@@ -36,9 +36,10 @@ impl Sequencer {
         let class = if round.puts() { BatchClass::Normal } else { BatchClass::Reclaim };
         let bodies = self.bodies(round, held);
         let space = &self.shared.space;
-        let writes = || writes_of(&round.pending, space, before);
+        let records =
+            || Batch { writes: writes_of(&round.pending, space, before), class, is_impatient: true };
         let mut logs: Vec<&mut LogWriter> = held.iter_mut().map(|log| &mut **log).collect();
-        append_to_all(&mut logs, bodies, self.newest, class, writes).await
+        append_to_all(&mut logs, bodies, self.newest, records).await
     }
 
     /// Whether this is an owner beside the leader whose index may have what others did to its keys above `told`. After a split that is
@@ -176,6 +177,12 @@ impl Sequencer {
             }
         }
         rest
+    }
+
+    /// Takes a round back, and answers its commands.
+    pub(super) fn undo(&self, mut round: Round) -> Vec<Command> {
+        self.take_back(&mut round);
+        round.done.into_iter().map(Done::command).collect()
     }
 
     /// The round has not happened. Its numbers were shown to nobody, so that others may have them.

@@ -9,7 +9,7 @@ use model::{Key, KeyRange, LeaseId};
 
 use super::{ROOM_BYTES_PER_PERMIT, UserKeys};
 use crate::error::TxnFailure;
-use crate::sequencer::{Command, Detached};
+use crate::sequencer::{Command, Detached, UNAVAILABLE};
 use crate::shared_log::STRANDED;
 
 /// How often, and after which pause, a partition that changes hands is asked again to delete what hangs on a lease: for
@@ -73,6 +73,10 @@ impl UserKeys {
         loop {
             let failure = match self.assignments.delete_attached(place, lease, count).await {
                 Some(Ok(detached)) => return Ok(detached.deleted),
+                // Other leases wait for the turn of this one. Of its failure an owner tells nothing but the words.
+                Some(Err(reason)) if reason.ends_with(UNAVAILABLE) => {
+                    return Err(TxnFailure::Unavailable(UNAVAILABLE.to_owned()));
+                }
                 // What it has deleted is not there the next time.
                 Some(Err(reason)) => TxnFailure::Undetermined(reason),
                 None => {

@@ -26,5 +26,6 @@ mod steps;
 mod stored;
 mod system;
 mod turns;
+mod unavailable;
 mod visibility;
 mod without;

@@ -488,6 +488,20 @@ async fn a_lease_ends_only_after_what_an_owner_was_allowed_to_put_on_it() {
     .await;
 }
 
+/// Its turn is wanted by other leases.
+#[tokio::test]
+async fn an_owner_is_not_asked_again_and_again_for_keys_of_a_lease_that_it_cannot_write() {
+    with_lent(async |lent| {
+        let (Store { system, keys, .. }, (owner, engine)) = (&lent.leader.0, &lent.owner);
+        system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+        owner.keys.txn(Txn::only(put_op("a", "x", LEASE))).await.unwrap();
+        engine.take_down([space().index_span().into()]);
+        let detached = within(&lent.clock, SLOW, keys.delete_attached(LEASE, 10)).await;
+        assert!(matches!(detached, Err(TxnFailure::Unavailable(_))), "{detached:?}");
+    })
+    .await;
+}
+
 /// What `work` comes to, which must not take longer than `length`.
 async fn within<T>(clock: &ManualClock, length: Duration, work: impl Future<Output = T>) -> T {
     tokio::select! {

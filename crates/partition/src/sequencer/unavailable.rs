@@ -1,0 +1,91 @@
+//! What needs a part of the engine that is unavailable stays out of batches: theirs would be stuck, and everything above their revisions
+//! with them (ADR 0054).
+
+use std::collections::BTreeSet;
+use std::slice::from_ref;
+
+use engine::UnavailableSpans;
+use model::{KeyRange, Op, Txn};
+
+use super::command::Answer;
+use super::reach::touched_by;
+use super::{Command, Round, Sequencer};
+use crate::error::TxnFailure;
+use crate::shared_log::HeldLog;
+
+/// Why a change has not happened that was put off.
+pub(crate) const UNAVAILABLE: &str = "a write needs a region of TiKV that does not answer";
+
+impl Sequencer {
+    /// Takes out the commands that cannot be written now, and tells who waits for them. Whether there were any.
+    ///
+    /// Of several logs those are let go that cannot be written: a batch has a slot in each that is held.
+    pub(super) fn put_off(&self, commands: &mut Vec<Command>, held: &mut Vec<HeldLog>) -> bool {
+        let (unavailable, before) = (self.shared.engine.unavailable(), commands.len());
+        if unavailable.is_empty() {
+            return false;
+        }
+        let is_down = |log: &HeldLog| unavailable.contains(&log.next_key());
+        let down =
+            BTreeSet::from_iter(held.iter().filter(|log| is_down(log)).map(|log| log.partition().place()));
+        let needs_log = |command: &Command| match self.reaches_all() {
+            true => !self.shared.look_up(|map| touched_by(from_ref(command), map)).is_disjoint(&down),
+            false => !down.is_empty() && self.may_change(command),
+        };
+        held.retain(|log| !(self.reaches_all() && is_down(log)));
+        let needs_them = |command: &mut Command| needs_log(command) || self.needs(command, &unavailable);
+        for command in commands.extract_if(.., needs_them) {
+            match command {
+                Command::Txn(txn, reply) => reply.answer(Ok(Answer::PutOff(txn))),
+                // Who ends a lease tries again by itself.
+                detaching => detaching.fail(TxnFailure::Unavailable(UNAVAILABLE.to_owned())),
+            }
+        }
+        commands.len() < before
+    }
+
+    /// Takes a round back that was certainly not written. Answers the commands that may get through without those that are put off; where
+    /// none is, all fail.
+    pub(super) fn after_refusal(
+        &mut self,
+        round: Round,
+        held: &mut Vec<HeldLog>,
+        reason: String,
+    ) -> Vec<Command> {
+        let mut commands = self.undo(round);
+        if !self.put_off(&mut commands, held) {
+            let failure = TxnFailure::Unavailable(reason);
+            commands.drain(..).for_each(|command| command.fail(failure.clone()));
+        }
+        commands.retain(|command| !command.is_abandoned());
+        commands
+    }
+
+    /// Whether some way through a command writes a record of a key there.
+    fn needs(&self, command: &Command, unavailable: &UnavailableSpans) -> bool {
+        let space = &self.shared.space;
+        let is_there = |keys: &KeyRange| {
+            let spans = [space.index_span_of(keys), space.object_span(keys)];
+            spans.into_iter().any(|span| unavailable.overlaps(&span.into()))
+        };
+        match command {
+            Command::Txn(txn, _) => may_change_any(txn, &is_there),
+            Command::DeleteAttached(lease, count, _) => {
+                let range = self.shared.look_up(|map| map.range(self.place()));
+                let state = self.shared.state.read();
+                let mut doomed = state.attachments.within(*lease, &range).take(*count);
+                doomed.any(|key| is_there(&KeyRange::single(key)))
+            }
+        }
+    }
+}
+
+/// Whether some way through `txn` puts or deletes keys that are meant.
+fn may_change_any(txn: &Txn, is_meant: &impl Fn(&KeyRange) -> bool) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Range(_) => false,
+        Op::Put(put) => is_meant(&KeyRange::single(&put.key)),
+        Op::Delete(delete) => is_meant(&delete.range),
+        Op::Txn(nested) => may_change_any(nested, is_meant),
+    })
+}

@@ -1,0 +1,135 @@
+//! A part of the engine is down: what needs it waits outside of batches, and all else goes on (ADR 0054).
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::ManualClock;
+use engine::KeySpan;
+use futures_util::FutureExt;
+use layout::log::{PartitionId, Slot};
+use model::{DeleteOp, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Txn};
+use partition::TxnFailure;
+
+use crate::common::{Machine, key, put, put_op, settle, space};
+use crate::turns::narrow;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// With two partitions, of which the second begins at "m".
+async fn machine() -> (Machine, Arc<ManualClock>) {
+    let clock = Arc::new(ManualClock::default());
+    (Machine::start_by(clock.clone(), narrow(&["m"])).await, clock)
+}
+
+fn objects_of(name: &str) -> KeySpan {
+    space().object_span(&KeyRange::single(&key(name))).into()
+}
+
+fn index_of(name: &str) -> KeySpan {
+    space().index_span_of(&KeyRange::single(&key(name))).into()
+}
+
+/// The revision of the newest state, and how many keys it has: nothing is waited for.
+async fn newest(machine: &Machine) -> (i64, usize) {
+    let view = machine.store.keys.view(ReadRevision::Latest).now_or_never().unwrap().unwrap();
+    (view.revision().get(), view.range(&RangeOp::of(KeyRange::all())).await.unwrap().count)
+}
+
+/// Whether it waits, once all has run that can.
+async fn waits(write: &mut (impl Future + Unpin)) -> bool {
+    for _ in 0..2 {
+        if (&mut *write).now_or_never().is_some() {
+            return false;
+        }
+        settle().await;
+    }
+    true
+}
+
+#[tokio::test]
+async fn the_others_of_its_batch_are_written_and_seen_and_it_follows_when_its_part_is_back() {
+    for part in [objects_of("b"), index_of("b")] {
+        let (machine, clock) = machine().await;
+        machine.engine.take_down([part]);
+        let mut needy = pin!(machine.put("b", "1"));
+        assert!((&mut needy).now_or_never().is_none());
+        let others = tokio::join!(machine.put("a", "1"), machine.put("c", "1"));
+        assert_eq!((others.0.get(), others.1.get()), (2, 3));
+        assert!(waits(&mut needy).await);
+        assert_eq!(newest(&machine).await, (3, 2));
+        machine.engine.heal();
+        clock.advance(SECOND);
+        assert_eq!(needy.await.get(), 4);
+        assert_eq!(machine.objects().await.len(), 3, "each once");
+    }
+}
+
+#[tokio::test]
+async fn after_six_seconds_its_client_hears_that_it_has_not_happened() {
+    let (machine, clock) = machine().await;
+    machine.put("b", "1").await;
+    machine.engine.take_down([objects_of("b")]);
+    let range = KeyRange::between(&key("a"), "c");
+    let delete = Txn::only(Op::Delete(DeleteOp { range, return_previous: false }));
+    let mut needy = pin!(machine.txn(Txn::only(Op::Txn(delete))));
+    for _ in 0..6 {
+        assert!(waits(&mut needy).await);
+        clock.advance(SECOND);
+    }
+    assert!(matches!(needy.await, Err(TxnFailure::Unavailable(why)) if why.contains("does not answer")));
+    assert_eq!(newest(&machine).await, (2, 1));
+}
+
+#[tokio::test]
+async fn a_partition_without_its_log_is_still_read_and_holds_up_no_other() {
+    let (machine, _clock) = machine().await;
+    machine.engine.take_down([space().log_span(PartitionId::at(0), Slot(0)).into()]);
+    let mut needy = pin!(machine.put("a", "1"));
+    assert!(waits(&mut needy).await);
+    assert_eq!(machine.put("z", "1").await.get(), 2);
+    assert_eq!(newest(&machine).await, (2, 1));
+    machine.txn(Txn::only(Op::Range(RangeOp::of(KeyRange::single(&key("a")))))).await.unwrap();
+}
+
+#[tokio::test]
+async fn of_transactions_over_several_partitions_only_those_wait_that_touch_one_without_its_log() {
+    let machine = Machine::start_by(Arc::default(), narrow(&["f", "m"])).await;
+    machine.engine.take_down([space().log_span(PartitionId::at(0), Slot(0)).into()]);
+    let both = |names: [&str; 2]| {
+        let success = names.map(|name| put_op(name, "1", LeaseId::NONE)).into();
+        machine.txn(Txn { compares: Vec::new(), success, failure: Vec::new() })
+    };
+    let (mut needy, mut other) = (pin!(both(["a", "z"])), pin!(both(["g", "y"])));
+    assert!((&mut needy).now_or_never().is_none());
+    assert!(!waits(&mut other).await && waits(&mut needy).await);
+    assert_eq!(newest(&machine).await, (2, 2));
+}
+
+#[tokio::test]
+async fn a_lease_keeps_its_keys_there_and_fails_nobody_who_shares_the_batch() {
+    const LEASE: LeaseId = LeaseId(9);
+    let (machine, _clock) = machine().await;
+    machine.store.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    for name in ["b", "z"] {
+        machine.txn(Txn::only(put_op(name, "1", LEASE))).await.unwrap();
+    }
+    machine.engine.take_down([index_of("b")]);
+    let keys = &machine.store.keys;
+    let (detached, _) = tokio::join!(keys.delete_attached(LEASE, 10), machine.put("a", "1"));
+    assert_eq!(detached.map(|step| (step.deleted, step.left)), Ok((1, 1)));
+    assert!(matches!(keys.delete_attached(LEASE, 10).await, Err(TxnFailure::Unavailable(_))));
+    machine.engine.heal();
+    assert_eq!(keys.delete_attached(LEASE, 10).await.map(|step| (step.deleted, step.left)), Ok((1, 0)));
+}
+
+/// A leader keeps the lead until each write is answered.
+#[tokio::test]
+async fn a_leader_that_stops_does_not_wait_for_what_is_put_off() {
+    let (machine, _clock) = machine().await;
+    machine.engine.take_down([objects_of("b")]);
+    let mut needy = pin!(machine.txn(put("b", "1")));
+    assert!(waits(&mut needy).await);
+    machine.supervisor.shutdown().begin();
+    assert!(matches!(needy.now_or_never(), Some(Err(TxnFailure::Unavailable(_)))));
+}
