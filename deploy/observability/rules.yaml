@@ -95,6 +95,16 @@ groups:
         annotations:
           summary: "The engine of {{ $labels.instance }} does not take {{ $value | humanizePercentage }} of the batches"
           description: "Writes wait or fail. Embedded: look at the disk. TiKV: look at PD and the stores."
+      - alert: OrlopRegionUnavailable
+        # TiKV elects within 20 s.
+        expr: orlop_engine_unavailable_regions{job=~".*orlop.*"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} regions of TiKV do not answer {{ $labels.instance }}"
+          description: "Writes that need them fail, and so do reads of their values that are in no cache. The log names the
+            regions: look at their stores (pd-ctl region ID). If one is of the index, restart no server: it could not load."
       - alert: OrlopEngineHangs
         expr: orlop_engine_silence_seconds{job=~".*orlop.*"} > 60
         labels:

@@ -284,6 +284,8 @@ func TestWhatOneSeriesAloneTellsIsAnAlert(t *testing.T) {
 		{"one has failed", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(20), false},
 		{"a disk that hangs", "OrlopEngineHangs", "orlop_engine_silence_seconds", nil, at + 1, steady(90), true},
 		{"a slow commit", "OrlopEngineHangs", "orlop_engine_silence_seconds", nil, at + 1, steady(3), false},
+		{"a region that is down", "OrlopRegionUnavailable", "orlop_engine_unavailable_regions", nil, at + 1, steady(1), true},
+		{"all regions answer", "OrlopRegionUnavailable", "orlop_engine_unavailable_regions", nil, at + 1, steady(0), false},
 		{"the alarm", "OrlopCorruptAlarm", "orlop_alarms", []string{"alarm", "CORRUPT"}, at + 1, steady(1), true},
 		{"no alarm", "OrlopCorruptAlarm", "orlop_alarms", []string{"alarm", "CORRUPT"}, at + 1, steady(0), false},
 	} {

@@ -124,6 +124,10 @@ async fn a_leader_that_cannot_see_that_it_was_replaced_ends_the_watches_that_ask
     let mut client = WatchClient::new(blind.connect().await);
     let mut watch = client.watch(wanting_a_leader(tokio_stream::pending())).await.unwrap().into_inner();
     cluster.admin(&format!("/cut?region={region}"));
+    // No write before that: it would find the region unavailable while the other one can still be asked, and give way.
+    while !other.leads().await {
+        clients::long_pause().await;
+    }
     while put(&other.connect_again().await, "k", "1").await.is_err() {
         pause().await;
     }

@@ -13,6 +13,7 @@ use crate::limits::{COMMIT_TIME_MAX, SETTLE_TIME_MAX};
 use crate::retry::Tries;
 use crate::shared::Shared;
 use crate::transaction::{Lane, Mutations, Transaction};
+use crate::unavailable::UNAVAILABLE;
 
 /// What became of one transaction.
 #[derive(Debug)]
@@ -38,15 +39,27 @@ enum Cause {
 }
 
 impl Shared {
+    /// See [`engine::Engine::commit`].
+    pub(crate) async fn commit_batch(&self, batch: &Batch) -> Result<(), CommitError> {
+        tokio::select! {
+            biased;
+            committed = self.commit_in_tries(batch) => committed,
+            never = self.look_for_unavailable(batch), if batch.is_impatient => match never {},
+        }
+    }
+
     /// Applies `batch` with one transaction. One that was certainly not applied is followed by another, until the time
     /// is up.
-    pub(crate) async fn commit_batch(&self, batch: &Batch) -> Result<(), CommitError> {
+    async fn commit_in_tries(&self, batch: &Batch) -> Result<(), CommitError> {
         let mutations = Mutations::of(batch).map_err(CommitError::Unavailable)?;
         let mut tries = self.tries(COMMIT_TIME_MAX);
         let mut was_full = false;
         loop {
             if let Some(reason) = self.closed() {
                 return Err(CommitError::Closed(reason));
+            }
+            if batch.is_impatient && batch.needs(&self.transactions.unavailable().spans()) {
+                return Err(CommitError::Unavailable(UNAVAILABLE.to_owned()));
             }
             let reason = match self.commit_once(batch, mutations.clone(), &mut tries).await {
                 Outcome::Committed => return Ok(()),

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
+use engine::KeySpan;
 use thiserror::Error;
 
 use crate::limits::{GC_LIFETIME_MIN, MESSAGE_BYTES_MAX};
@@ -24,6 +25,8 @@ pub struct Config {
     /// The name under which PD keeps how far this store allows others to collect. One for each store on a cluster.
     /// None for a command, which needs nothing but what its snapshots hold themselves.
     pub service: Option<String>,
+    /// Where the store's records are: when one region does not answer, all of these are asked. With none each is found by a commit.
+    pub records: Option<KeySpan>,
     /// The largest message that is taken from TiKV: above the largest record.
     pub message_bytes_max: usize,
     /// What deadlines and pauses go by. The timers of `tikv-client` are its own.
@@ -89,6 +92,7 @@ impl Config {
             gc_lifetime: Duration::from_secs(600),
             collecting: Collecting::Here,
             service: Some("orlop".to_owned()),
+            records: None,
             message_bytes_max: MESSAGE_BYTES_MAX,
             clock: Arc::new(SystemClock),
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::{PlantedBug, is_planted};
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, Usage};
+use engine::{Batch, CommitError, Engine, KeySpan, Limits, ReadError, Snapshot, UnavailableSpans, Usage};
 use futures_util::future::{BoxFuture, try_join_all};
 use thiserror::Error;
 use tokio::task::JoinSet;
@@ -19,6 +19,7 @@ use crate::shared::{Shared, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
 use crate::standstill::{OnStandstill, Watch};
 use crate::transaction::Lane;
+use crate::unavailable::{await_answers, survey};
 
 /// The engine on a TiKV cluster. Cheap to share; several may use a cluster at the same time, in one process or many.
 ///
@@ -29,6 +30,8 @@ use crate::transaction::Lane;
 ///   never taken;
 /// - a commit tries for 10 s and takes some more seconds to find out what became of it; a read tries for 10 s. A request
 ///   that is then on its way may still arrive: what it does is covered by the outcome that was reported;
+/// - a batch that [is impatient](Batch::is_impatient) is refused after some 3 s where one of its regions answers no read, and from then
+///   on at once, until that does;
 /// - keys are those of TiKV's transactional API V1, without a keyspace, and of no other user of the cluster: each store
 ///   keeps to its prefix.
 pub struct TikvEngine {
@@ -70,7 +73,10 @@ impl TikvEngine {
         let shared = Shared::new(config, client, pd);
         let now = shared.timestamp().await.map_err(unreachable)?;
         shared.hold_versions(&now).await.map_err(unreachable)?;
-        Ok(TikvEngine { shared: Arc::new(shared), watching: JoinSet::new() })
+        let (shared, mut watching) = (Arc::new(shared), JoinSet::new());
+        watching.spawn(await_answers(shared.clone()));
+        watching.spawn(survey(shared.clone()));
+        Ok(TikvEngine { shared, watching })
     }
 
     /// Looks at PD's clock twice a second from now on. When that has stood still for 7 s, the log says so and `remedy` is applied:
@@ -197,6 +203,10 @@ impl Engine for TikvEngine {
 
     fn take_unreached(&self) -> Vec<Bytes> {
         self.shared.unreached.take()
+    }
+
+    fn unavailable(&self) -> UnavailableSpans {
+        self.shared.transactions.unavailable().spans()
     }
 
     /// What this process has committed since it connected, in bytes of keys and values: the cluster does not say what a

@@ -43,6 +43,7 @@ mod standstill;
 mod tests;
 mod together;
 mod transaction;
+mod unavailable;
 mod unreached;
 mod upkeep;
 mod young_locks;

@@ -103,6 +103,21 @@ pub(crate) const LONG_READS_BYTES_MAX: usize = 9 << 20;
 /// For how long a bulk read counts as under way.
 pub(crate) const BULK_TURN_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// An impatient commit that has taken so long asks whether its regions answer: a hundred times what one takes as a rule.
+pub(crate) const LOOK_AFTER: Duration = Duration::from_secs(1);
+/// So many commits do that at a time: where TiKV is only slow, all take long.
+pub(crate) const LOOKING_COMMITS_MAX: usize = 16;
+/// Regions that each of them asks at a time, and of those that are unavailable.
+pub(crate) const PROBES_AT_ONCE_MAX: usize = 64;
+/// Regions that are remembered as unavailable. A batch waits for any other one.
+pub(crate) const UNAVAILABLE_REGIONS_MAX: usize = 1024;
+/// The pause before one of these is asked once more.
+pub(crate) const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// When one is found, the first so many of the store are asked, [`REGIONS_PER_ASK`] at a time: those of a TiB.
+pub(crate) const SURVEYED_REGIONS_MAX: usize = 4096;
+/// And then not again for so long.
+pub(crate) const SURVEY_PAUSE: Duration = Duration::from_secs(10);
+
 /// Keys that are remembered of what was tried in vain.
 pub(crate) const UNREACHED_KEYS_MAX: usize = 256;
 

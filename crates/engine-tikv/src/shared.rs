@@ -78,9 +78,14 @@ impl Shared {
 
     /// Something was tried for its whole time, at these keys.
     pub(crate) async fn in_vain(&self, tries: &Tries<'_>, keys: Vec<&[u8]>) {
+        self.note_unreached(keys);
+        self.client.renew(&self.config, tries.begun()).await;
+    }
+
+    /// The regions of these keys are to elect, if their leaders hang; and it is told to who asks.
+    pub(crate) fn note_unreached(&self, keys: Vec<&[u8]>) {
         self.transactions.wake_regions_of(&keys);
         self.unreached.note(keys);
-        self.client.renew(&self.config, tries.begun()).await;
     }
 
     /// Heeds what an error asks for before the next try.

@@ -22,6 +22,7 @@ mod reads;
 mod retention;
 mod standstill;
 mod tls;
+mod unavailable;
 mod upkeep;
 mod waking;
 mod without;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Batch, BatchClass, Write};
+use engine::{Batch, BatchClass, UnavailableSpans, Write};
 use tikv_client::{Error, Timestamp, TimestampExt, TransactionClient};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
@@ -27,7 +27,8 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use self::messages::{
-    BatchGetRequest, BatchRollbackRequest, CommitRequest, Exempt, Mutation, PrewriteRequest, mutations_of,
+    BatchGetRequest, BatchRollbackRequest, CommitRequest, Exempt, Mutation, PrewriteRequest, Step,
+    mutations_of,
 };
 use self::parts::{Part, size};
 pub(crate) use self::responses::Records;
@@ -40,7 +41,8 @@ use crate::limits::{
     SECONDARIES_TIME_MAX,
 };
 use crate::pd::Pd;
-use crate::shared::age;
+use crate::shared::{age, numbered};
+use crate::unavailable::{UNAVAILABLE, Unavailable};
 
 /// For how long the locks of a transaction of 1 MiB live. It grows with the root of the size, as in client-go (`ttlFactor`).
 const LOCK_TIME_OF_A_MIB: Duration = Duration::from_secs(6);
@@ -53,8 +55,9 @@ pub(crate) struct Transactions {
     routes: Arc<Routes>,
     /// Apart: no heartbeat waits on its connection behind a list, or loses its route because a read was late.
     routes_of_reads: Arc<Routes>,
-    /// A permit for each whose secondary keys are being committed.
+    /// A permit for each whose keys are being unlocked behind its answer.
     behind: Arc<Semaphore>,
+    unavailable: Arc<Unavailable>,
 }
 
 /// The writes of a batch as TiKV takes them. Clones share them.
@@ -66,15 +69,21 @@ pub(crate) struct Mutations {
     /// An urgent batch of nothing but inserts is a takeover of logs, each of which is scanned next. Every scan that met a lock of it would
     /// be made again and again.
     is_read_next: bool,
+    is_impatient: bool,
 }
 
 impl Mutations {
     /// An error where the batch inserts a key and writes it once more: no try of that can succeed.
     pub(crate) fn of(batch: &Batch) -> Result<Mutations, String> {
-        let Batch { class, writes, .. } = batch;
+        let Batch { class, writes, is_impatient } = batch;
         let is_read_next =
             *class == BatchClass::Urgent && writes.iter().all(|write| matches!(write, Write::Insert(..)));
-        Ok(Mutations { all: mutations_of(writes)?.into(), class: *class, is_read_next })
+        Ok(Mutations {
+            all: mutations_of(writes)?.into(),
+            class: *class,
+            is_read_next,
+            is_impatient: *is_impatient,
+        })
     }
 }
 
@@ -82,6 +91,7 @@ impl Mutations {
 pub(crate) struct Transaction {
     sender: Sender,
     behind: Arc<Semaphore>,
+    unavailable: Arc<Unavailable>,
     primary: Bytes,
     mutations: Mutations,
     is_commit_sent: bool,
@@ -93,7 +103,13 @@ impl Transactions {
             routes: Arc::new(Routes::new(pd.clone(), message_bytes_max)),
             routes_of_reads: Arc::new(Routes::new(pd, message_bytes_max)),
             behind: Arc::new(Semaphore::new(COMMITS_BEHIND_MAX)),
+            unavailable: Arc::new(Unavailable::new()),
         }
+    }
+
+    /// The regions that impatient ones do not wait for.
+    pub(crate) fn unavailable(&self) -> &Unavailable {
+        &self.unavailable
     }
 
     /// Something was tried in vain at these keys: their regions are to elect, if their leaders hang.
@@ -120,6 +136,20 @@ impl Transactions {
         sender.carry_out(&read, &Vec::from_iter(keys.iter().map(Mutation::of_key)), Exempt::default()).await
     }
 
+    /// Whether the region of a key answers. The caller limits the time.
+    pub(crate) async fn probe(&self, client: TransactionClient, key: &Bytes) -> Result<(), Error> {
+        // Before anything was written: there is no value to send, and no lock to meet.
+        let start = numbered(1);
+        let read = BatchGetRequest { version: start.version(), ..BatchGetRequest::default() };
+        let sender = Sender { routes: self.routes_of_reads.clone(), lane: Lane::Normal, client, start };
+        sender.probe(&read, &Mutation::of_key(key)).await
+    }
+
+    /// The region of this key may have another leader than a commit has last heard of: one that was given up found nothing out.
+    pub(crate) fn forget_leader(&self, key: &[u8]) {
+        self.routes.forget(key);
+    }
+
     /// One with these writes, of whose keys `primary` is one. No other one may have this `start`.
     pub(crate) fn at(
         &self,
@@ -131,6 +161,7 @@ impl Transactions {
         Transaction {
             sender: Sender { routes: self.routes.clone(), lane: Lane::Normal, client, start },
             behind: self.behind.clone(),
+            unavailable: self.unavailable.clone(),
             primary: primary.clone(),
             mutations,
             is_commit_sent: false,
@@ -156,7 +187,11 @@ impl Transaction {
     /// `Ok`: the store of the primary key has said that it is committed, after those of all keys had said that they are locked.
     /// After an error it may be committed too. The caller limits the time.
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
-        self.prewrite().await?;
+        tokio::select! {
+            biased;
+            locked = self.prewrite() => locked?,
+            _ = self.loses_patience() => return Err(Error::StringError(UNAVAILABLE.to_owned())),
+        }
         let (start_version, commit_version) = (self.start().version(), self.commit_version().await?);
         let commit = CommitRequest { start_version, commit_version, ..CommitRequest::default() };
         let keys = self.mutations.all.iter().map(|mutation| Mutation::of_key(&mutation.key));
@@ -164,12 +199,19 @@ impl Transaction {
             keys.partition(|mutation| mutation.key == self.primary);
         self.is_commit_sent = true;
         let left = self.commit_primary(&commit, &primary, secondaries).await?;
-        if let Some(ended) = self.commit_behind(commit, left)
+        if let Some(ended) = self.unlock_behind(commit, left)
             && self.mutations.is_read_next
         {
             let _ = timeout(SECONDARIES_TIME_MAX, ended).await;
         }
         Ok(())
+    }
+
+    /// Completes when it is impatient, and needs a region that is unavailable: with all of these.
+    async fn loses_patience(&self) -> UnavailableSpans {
+        let Mutations { all, is_impatient, .. } = &self.mutations;
+        let is_needed = |spans: &UnavailableSpans| all.iter().any(|mutation| spans.contains(&mutation.key));
+        self.unavailable.wait_for(|spans| *is_impatient && is_needed(spans)).await
     }
 
     async fn prewrite(&self) -> Result<(), Error> {
@@ -236,13 +278,9 @@ impl Transaction {
         self.sender.carry_out(commit, primary, UNLOCKING).await.map(|_| secondaries)
     }
 
-    /// In a task, for whose end nobody has to wait. Locks that stay are committed by whoever meets them, once they are not young.
-    fn commit_behind(
-        &self,
-        commit: CommitRequest,
-        secondaries: Vec<Mutation>,
-    ) -> Option<oneshot::Receiver<()>> {
-        if secondaries.is_empty() {
+    /// In a task, for whose end nobody has to wait. Locks that stay are resolved by whoever meets them, once they are not young.
+    fn unlock_behind(&self, step: impl Step, keys: Vec<Mutation>) -> Option<oneshot::Receiver<()>> {
+        if keys.is_empty() {
             return None;
         }
         let permit = self.behind.clone().try_acquire_owned().ok()?;
@@ -250,10 +288,10 @@ impl Transaction {
         let (ends, ended) = oneshot::channel();
         task.spawn(async move {
             let _until_its_end = (permit, ends);
-            match timeout(COMMIT_TIME_MAX, sender.carry_out(&commit, &secondaries, UNLOCKING)).await {
+            match timeout(COMMIT_TIME_MAX, sender.carry_out(&step, &keys, UNLOCKING)).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => debug!(reason = text(&error), "secondary keys stay locked"),
-                Err(_) => debug!("secondary keys stay locked: committing them took too long"),
+                Ok(Err(error)) => debug!(reason = text(&error), "keys stay locked"),
+                Err(_) => debug!("keys stay locked: unlocking them took too long"),
             }
         });
         task.detach_all();
@@ -261,9 +299,20 @@ impl Transaction {
     }
 
     /// Takes its locks away, also those that are still on their way. It must be certain that it is not committed.
+    ///
+    /// One that is impatient does not wait for those in regions that are unavailable.
     pub(crate) async fn roll_back(&self) -> Result<(), Error> {
         let rollback = BatchRollbackRequest { start_version: self.start().version(), ..Default::default() };
-        self.sender.carry_out(&rollback, &self.mutations.all, UNLOCKING).await.map(drop)
+        let unavailable = tokio::select! {
+            biased;
+            unavailable = self.loses_patience() => unavailable,
+            done = self.sender.carry_out(&rollback, &self.mutations.all, UNLOCKING) => return done.map(drop),
+        };
+        let keys = self.mutations.all.iter().map(|mutation| Mutation::of_key(&mutation.key));
+        let (behind, now): (Vec<_>, Vec<_>) = keys.partition(|mutation| unavailable.contains(&mutation.key));
+        // They may have been silent for a moment only.
+        self.unlock_behind(rollback.clone(), behind);
+        self.sender.carry_out(&rollback, &now, UNLOCKING).await.map(drop)
     }
 }
 

@@ -134,6 +134,13 @@ impl Cluster {
         self.split_at(&[4])
     }
 
+    /// Has a region of its own for the values of the keys that begin with this letter. Returns its number.
+    pub fn region_of_values_with(&self, letter: u8) -> String {
+        self.split_at(&[4, letter]);
+        self.split_at(&[4, letter + 1]);
+        self.split_at(&[4, letter])
+    }
+
     /// Has a region of its own for the store, before any of the above. Returns its number.
     pub fn region_of_all(&self) -> String {
         self.split_at(&[])

@@ -92,6 +92,57 @@ async fn a_leader_stays_while_nobody_reaches_a_store_of_tikv() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_region_that_is_down_holds_up_no_other_key_though_it_is_written_to_and_the_leader_changes() {
+    const UNAVAILABLE: &str = "orlop_engine_unavailable_regions";
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_values_with(b'd');
+    let [leader, other] = members_with(&cluster, ["a", "b"], &["--partition-owners=leader", PATIENT]).await;
+    let channel = other.connect().await;
+    let mut watch = watch_range(&channel, "a", "z", put(&channel, "key", "0").await.unwrap() + 1).await;
+    for method in ["KvPrewrite", "KvBatchRollback", "KvBatchGet", "KvGet"] {
+        cluster.admin(&format!("/inject?method={method}&kind=notleader&count=1000000&region={region}"));
+    }
+    let is_down = std::cell::Cell::new(true);
+    let insisting = async {
+        while put(&channel, "down", "through").await.is_err() {}
+        assert!(!is_down.get());
+    };
+    tokio::join!(insisting, async {
+        for (server, value) in [(&leader, "1"), (&other, "2")] {
+            server.until(UNAVAILABLE, |regions| regions == 1).await;
+            put(&channel, "key", value).await.unwrap();
+            assert_eq!(get(&channel, "key").await.as_deref(), Some(value));
+            assert_eq!(events_until(&mut watch, |seen| seen == value).await.len(), 1);
+            leader.program.signal(Signal::TERM);
+        }
+        is_down.set(false);
+        cluster.admin("/clear");
+    });
+    assert_eq!(events_until(&mut watch, |seen| seen == "through").await.len(), 1);
+    assert_eq!(other.metric(UNAVAILABLE), Some(0));
+}
+
+/// Its batches are not stuck, so that the leader sees nothing wrong with it.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_that_alone_cannot_write_to_a_region_gives_its_partition_back() {
+    const FLAGS: [&str; 2] = ["--initial-partition-splits=m", PATIENT];
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_values();
+    let [leader] = members_with(&cluster, ["a"], &FLAGS).await;
+    let mut cut_off = Member::start_with(&cluster.second_entrance(), "b", &FLAGS);
+    cut_off.ready().await;
+    cut_off.until("orlop_partitions_owned", |owned| owned == 1).await;
+    cluster.admin(&format!("/cut?region={region}"));
+    let channel = leader.connect().await;
+    for key in ["a", "z"] {
+        while put(&channel, key, "1").await.is_err() {
+            pause().await;
+        }
+    }
+    cut_off.program.log_line("a region of TiKV does not answer");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tikv_that_sheds_all_load_takes_heartbeats_and_what_they_wait_for() {
     let cluster = Cluster::with_faults();
     let [leader] = members_with(&cluster, ["a"], &[PATIENT]).await;

@@ -144,6 +144,11 @@ impl Routes {
         self.regions.lock().holding(key).map(|(_, route)| route.clone())
     }
 
+    /// PD is asked again who leads the region of `key`.
+    pub(super) fn forget(&self, key: &[u8]) {
+        self.regions.lock().retain(|route| !route.span.contains(key));
+    }
+
     /// Sends one message. The store has carried the step out for all keys but those that are open.
     pub(super) async fn send<'m, S: Step>(
         self: &Arc<Self>,

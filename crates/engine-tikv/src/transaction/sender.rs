@@ -81,6 +81,18 @@ impl Sender {
         Ok(records)
     }
 
+    /// Sends a read of one key until its region answers, whatever that is: also that it is busy.
+    pub(super) async fn probe<S: Step>(&self, read: &S, key: &Mutation) -> Result<(), Error> {
+        let mut pauses = Pauses::new(S::IS_READ);
+        loop {
+            let error = match self.round(read, vec![key], Exempt::default()).await.open.pop() {
+                Some((_, Setback::Passing(error))) if busy(&error).is_none() => error,
+                _ => return Ok(()),
+            };
+            sleep(pauses.after(std::slice::from_ref(&error)).ok_or(error)?).await;
+        }
+    }
+
     /// Sends the step once.
     async fn round<'m, S: Step>(&self, step: &S, mutations: Vec<&'m Mutation>, exempt: Exempt) -> Sent<'m> {
         let (mut parts, mut unsent, mut rest) = (Vec::new(), None, mutations.as_slice());

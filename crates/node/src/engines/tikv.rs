@@ -68,6 +68,7 @@ fn settings(config: &Config, world: &World) -> engine_tikv::Config {
         gc_lifetime: *gc_lifetime,
         collecting: if *advances_gc { Collecting::Here } else { Collecting::Elsewhere },
         service: Some(engine_tikv::service_of(config.key_space.prefix())),
+        records: Some(config.key_space.all_records().into()),
         clock: world.clock.clone(),
         ..engine_tikv::Config::new(pd_endpoints.clone())
     }

@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use base::Clock;
 use bytes::Bytes;
 use engine::{
-    Batch, CommitError, Engine, FilePlace, KeySpan, Limits, ReadError, Scan, ScanPage, Snapshot, Usage,
-    Verified, Write,
+    Batch, CommitError, Engine, FilePlace, KeySpan, Limits, ReadError, Scan, ScanPage, Snapshot,
+    UnavailableSpans, Usage, Verified, Write,
 };
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -240,6 +240,10 @@ impl Engine for MeasuredEngine {
 
     fn take_unreached(&self) -> Vec<Bytes> {
         self.engine.take_unreached()
+    }
+
+    fn unavailable(&self) -> UnavailableSpans {
+        self.engine.unavailable()
     }
 
     fn usage(&self) -> Usage {

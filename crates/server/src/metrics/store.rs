@@ -28,6 +28,7 @@ pub(crate) struct ServerMetrics {
     alarms: Family<[(&'static str, &'static str); 1], Gauge>,
     quota_bytes: UnsignedGauge,
     engine_silence_secs: UnsignedGauge,
+    unavailable_regions: UnsignedGauge,
     total_bytes: UnsignedGauge,
     live_bytes: UnsignedGauge,
     keys: Gauge,
@@ -105,6 +106,8 @@ impl ServerMetrics {
         registry.register("orlop_reclaimed_revision", help, server.reclaimed_revision.clone());
         let help = "For how long the engine has answered no commit though some are under way: one that hangs is counted nowhere else";
         registry.register("orlop_engine_silence_seconds", help, server.engine_silence_secs.clone());
+        let help = "Regions of TiKV that this server has found not to answer: writes that need them wait, and others go on";
+        registry.register("orlop_engine_unavailable_regions", help, server.unavailable_regions.clone());
         let help = "1 for the version of etcd's API that is served";
         registry.register("etcd_server_version", help, server.version.clone());
         registry.register("etcd_server_id", "1 for the id of this member", server.id.clone());
@@ -170,6 +173,7 @@ impl ServerMetrics {
             bytes => bytes,
         });
         self.engine_silence_secs.set(backend.metrics.engine_silence(backend.clock.now()).as_secs());
+        self.unavailable_regions.set(backend.engine.unavailable().len() as u64);
         let usage = backend.engine.usage();
         self.total_bytes.set(usage.total_bytes);
         self.live_bytes.set(usage.live_bytes);

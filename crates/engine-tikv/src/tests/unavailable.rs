@@ -1,0 +1,126 @@
+//! One region does not answer, and the others do (ADR 0054).
+
+use bytes::Bytes;
+use engine::{Batch, CommitError, Engine, KeySpan};
+
+use super::cluster::{Cluster, batch_of, values};
+use crate::{Config, TikvEngine};
+
+/// A slot and a key in a region that stays well, a key in one that does not, and one behind that.
+async fn regions(cluster: &Cluster) -> [Bytes; 4] {
+    for border in ["m", "t"] {
+        cluster.split(&cluster.key(border)).await;
+    }
+    ["a", "b", "n", "z"].map(|name| cluster.key(name))
+}
+
+async fn take_down(cluster: &Cluster, key: &Bytes, kind: &str) {
+    for method in ["KvPrewrite", "KvCommit", "KvBatchRollback", "KvBatchGet"] {
+        cluster.inject(method, kind, key, 1_000_000).await;
+    }
+}
+
+fn impatient(slot: &Bytes, keys: &[&Bytes]) -> Batch {
+    let records = Vec::from_iter(keys.iter().map(|key| (*key, "value")));
+    Batch { is_impatient: true, ..batch_of(slot, &records) }
+}
+
+async fn is_refused(engine: &TikvEngine, batch: Batch) -> bool {
+    matches!(engine.commit(batch).await, Err(CommitError::Unavailable(_)))
+}
+
+async fn until_only(engine: &TikvEngine, regions: usize) {
+    engine.shared().transactions.unavailable().wait_for(|spans| spans.len() == regions).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_without_a_leader_and_one_that_hangs_are_found_and_left_out_until_they_answer() {
+    let with = async |fault| {
+        let cluster = Cluster::with_faults();
+        let ([slot, well, down, behind], engine) = (regions(&cluster).await, cluster.connect().await);
+        take_down(&cluster, &down, fault).await;
+        assert!(is_refused(&engine, impatient(&slot, &[&well, &down, &behind])).await, "{fault}");
+        until_only(&engine, 1).await;
+        let known = ["l", "m", "s", "t"].map(|name| engine.unavailable().contains(&cluster.key(name)));
+        assert_eq!(known, [false, true, true, false], "{fault}: its whole region");
+
+        let prewrites = cluster.calls("KvPrewrite").await;
+        assert!(is_refused(&engine, impatient(&slot, &[&cluster.key("s")])).await, "{fault}");
+        assert_eq!(cluster.calls("KvPrewrite").await, prewrites, "{fault}: at once");
+        assert_eq!(engine.commit(impatient(&slot, &[&well, &behind])).await, Ok(()), "{fault}");
+        assert_eq!(cluster.calls("KvCheckTxnStatus").await, 0, "{fault}: no lock was left in the way");
+        while engine.take_unreached().is_empty() {
+            tokio::task::yield_now().await;
+        }
+
+        cluster.admin("/clear").await;
+        until_only(&engine, 0).await;
+        assert_eq!(values(&engine, &[&down]).await, [None], "{fault}");
+        assert_eq!(engine.commit(impatient(&cluster.key("c"), &[&down])).await, Ok(()), "{fault}");
+    };
+    tokio::join!(with("notleader"), with("stall"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_region_of_a_store_that_is_gone_answers_again_at_its_next_leader() {
+    let cluster = Cluster::in_memory();
+    let ([slot, _, down, _], engine) = (regions(&cluster).await, cluster.connect().await);
+    let region = cluster.region(&down).await;
+    cluster.admin(&format!("/transfer?region={region}")).await;
+    cluster.admin(&format!("/stop?region={region}")).await;
+    assert!(is_refused(&engine, impatient(&slot, &[&down])).await);
+    assert!(engine.unavailable().contains(&down));
+    cluster.admin(&format!("/transfer?region={region}")).await;
+    until_only(&engine, 0).await;
+    assert_eq!(engine.commit(impatient(&slot, &[&down])).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_one_region_all_others_of_the_store_are_found_and_none_beside_it() {
+    let cluster = Cluster::with_faults();
+    let [slot, _, down, last] = regions(&cluster).await;
+    let (end, foreign) = (cluster.key("zz"), cluster.key("zzz"));
+    cluster.split(&end).await;
+    let records = Some(KeySpan { start: slot.clone(), end: Some(end) });
+    let engine = cluster.connect_with(Config { records, ..cluster.config() }).await;
+    for key in [&down, &last, &foreign] {
+        take_down(&cluster, key, "notleader").await;
+    }
+    assert!(is_refused(&engine, impatient(&slot, &[&down])).await);
+    let spans = engine.shared().transactions.unavailable().wait_for(|spans| spans.contains(&last)).await;
+    assert!(spans.contains(&down) && !spans.contains(&foreign));
+}
+
+/// Those of heartbeats and takeovers: nothing can take their place.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_is_not_impatient_is_tried_at_a_region_that_is_unavailable() {
+    let cluster = Cluster::with_faults();
+    let ([slot, _, down, _], engine) = (regions(&cluster).await, cluster.connect().await);
+    cluster.inject("KvBatchGet", "notleader", &down, 1_000_000).await;
+    cluster.inject("KvPrewrite", "notleader", &down, 1_000_000).await;
+    assert!(is_refused(&engine, impatient(&slot, &[&down])).await);
+    let prewrites = cluster.calls("KvPrewrite").await;
+    let (committed, ()) = tokio::join!(engine.commit(batch_of(&slot, &[(&down, "value")])), async {
+        while cluster.calls("KvPrewrite").await == prewrites {}
+        cluster.admin("/clear").await;
+    });
+    assert_eq!(committed, Ok(()));
+}
+
+/// Else no batch would get through an overloaded cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_takes_long_goes_on_where_its_regions_answer_if_only_that_they_are_busy() {
+    let cluster = Cluster::with_faults();
+    let [slot, well, other, _] = regions(&cluster).await;
+    let engine = cluster.connect().await;
+    for method in ["KvPrewrite", "KvBatchGet"] {
+        cluster.inject(method, "busy", &other, 1_000_000).await;
+    }
+    let (committed, ()) = tokio::join!(engine.commit(impatient(&slot, &[&well, &other])), async {
+        // Until it has asked both regions three times.
+        while cluster.calls("KvBatchGet").await < 2 * 3 {}
+        assert!(engine.unavailable().is_empty());
+        cluster.admin("/clear").await;
+    });
+    assert_eq!((committed, engine.unavailable().len()), (Ok(()), 0));
+}
