@@ -5,6 +5,7 @@ import (
 	"path"
 	"reflect"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -232,6 +233,28 @@ func moveRegions(r *run) {
 		r.fleet.engine("/transfer", "region", r.fleet.engine("/region", "key", key))
 	}
 	r.pause(r.between(300*time.Millisecond, time.Second))
+}
+
+// takeARegionDown has the region between two records' keys take no write and answer no read, until a server has left it out for a while.
+func takeARegionDown(from, to string) func(*run) {
+	return func(r *run) {
+		from, to := r.fleet.tikv.Prefix+from, r.fleet.tikv.Prefix+to
+		r.fleet.engine("/split", "key", from)
+		r.fleet.engine("/split", "key", to)
+		region := r.fleet.engine("/region", "key", from)
+		kind := []string{"notleader", "stall"}[r.random.Intn(2)]
+		for _, method := range []string{"KvPrewrite", "KvBatchRollback", "KvBatchGet"} {
+			r.fleet.engine("/inject", "method", method, "kind", kind, "region", region, "count", "1000000")
+		}
+		knows := func(m *member) bool {
+			regions, _ := m.metric("orlop_engine_unavailable_regions")
+			return regions > 0
+		}
+		harness.Eventually(r.T, "a server has found the region", func() bool { return slices.ContainsFunc(r.fleet.members, knows) })
+		r.pause(r.between(300*time.Millisecond, 2*time.Second))
+		r.fleet.engine("/clear")
+		harness.Eventually(r.T, "the region is used again", func() bool { return !slices.ContainsFunc(r.fleet.members, knows) })
+	}
 }
 
 // splitAndMove splits a partition, and gives one to another server. What struck before may not be over: a call to TiKV that was set

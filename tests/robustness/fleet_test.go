@@ -78,6 +78,18 @@ func TestOwnersWhoseEngineFailsWhileRegionsAreSplitAndMoved(t *testing.T) {
 	})
 }
 
+// One of objects, one of the index, and that of all partitions' logs.
+func TestAFleetThatLeavesOutRegionsWhichAreDown(t *testing.T) {
+	const pods = "/registry/pods/default/"
+	play(t, scenario{
+		traffic: traffic.Kubernetes,
+		fleetOn: harness.StartTikvWithFaults(t),
+		strike: inTurn(takeARegionDown("\x04"+pods+"a", "\x04"+pods+"n"), takeARegionDown("\x03"+pods+"A", "\x03"+pods+"N"),
+			takeARegionDown("\x02\x00\x00\x00\x01", "\x03")),
+		strikesMin: 3,
+	})
+}
+
 // forgetful servers ask the engine for every value, old state and missed event, as those of a large store mostly do.
 var forgetful = []harness.Option{harness.Flags("--cache-bytes", "0", "--history-bytes", "0")}
 
