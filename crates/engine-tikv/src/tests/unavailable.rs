@@ -109,18 +109,30 @@ async fn a_batch_that_is_not_impatient_is_tried_at_a_region_that_is_unavailable(
 
 /// Else no batch would get through an overloaded cluster.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_that_takes_long_goes_on_where_its_regions_answer_if_only_that_they_are_busy() {
+async fn a_commit_that_takes_long_goes_on_where_its_regions_answer() {
     let cluster = Cluster::with_faults();
     let [slot, well, other, _] = regions(&cluster).await;
     let engine = cluster.connect().await;
-    for method in ["KvPrewrite", "KvBatchGet"] {
-        cluster.inject(method, "busy", &other, 1_000_000).await;
-    }
+    cluster.inject("KvPrewrite", "busy", &other, 1_000_000).await;
     let (committed, ()) = tokio::join!(engine.commit(impatient(&slot, &[&well, &other])), async {
-        // Until it has asked both regions three times.
-        while cluster.calls("KvBatchGet").await < 2 * 3 {}
+        // Until it has asked both regions twice.
+        while cluster.calls("KvBatchGet").await < 2 * 2 {}
         assert!(engine.unavailable().is_empty());
         cluster.admin("/clear").await;
     });
     assert_eq!((committed, engine.unavailable().len()), (Ok(()), 0));
+}
+
+/// A store that has too many reads may well take writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn that_a_region_is_busy_is_an_answer() {
+    let cluster = Cluster::with_faults();
+    let (key, engine) = (cluster.key("key"), cluster.connect().await);
+    let shared = engine.shared();
+    for (fault, answers) in [("busy", true), ("notleader", false)] {
+        cluster.admin("/clear").await;
+        cluster.inject("KvBatchGet", fault, &key, 1_000_000).await;
+        let probed = shared.transactions.probe(shared.client.now(), &key).await;
+        assert_eq!(probed.is_ok(), answers, "{fault}: {probed:?}");
+    }
 }
