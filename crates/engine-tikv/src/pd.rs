@@ -4,6 +4,7 @@
 mod api;
 mod codec;
 mod dialer;
+mod locating;
 mod members;
 mod messages;
 mod signpost;

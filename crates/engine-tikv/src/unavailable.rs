@@ -147,17 +147,10 @@ impl Shared {
 
     /// As PD has them now, and as far as it says: a border that is out of date would hold up the wrong keys.
     async fn regions_of(&self, batch: &Batch) -> Vec<Region> {
-        let mut keys = Vec::from_iter(batch.writes.iter().map(|write| write.key()));
-        keys.sort_unstable();
-        let (mut keys, mut regions) = (keys.into_iter().peekable(), Vec::new());
-        while let Some(key) = keys.next()
-            && let Ok(located) = self.pd.locate(key).await
-        {
-            while keys.next_if(|key| located.span.contains(key)).is_some() {}
-            // A copy: it may share its memory with a whole request.
-            regions.push(Region::of(located, Bytes::copy_from_slice(key)));
-        }
-        regions
+        let keys = batch.writes.iter().map(|write| write.key().clone()).collect();
+        // A copy: it may share its memory with a whole request.
+        let region = |(located, key): (Located, Bytes)| Region::of(located, Bytes::copy_from_slice(&key));
+        self.pd.clone().locate_all(keys).map(region).collect().await
     }
 
     async fn why_silent(&self, region: &Region, time_max: Duration) -> Option<String> {

@@ -146,7 +146,9 @@ impl Routes {
 
     /// PD is asked again who leads the region of `key`.
     pub(super) fn forget(&self, key: &[u8]) {
-        self.regions.lock().retain(|route| !route.span.contains(key));
+        if let Some(route) = self.known(key) {
+            self.regions.lock().remove_if(&route.span.start, |_| true);
+        }
     }
 
     /// Sends one message. The store has carried the step out for all keys but those that are open.

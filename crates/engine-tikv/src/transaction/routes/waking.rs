@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt};
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use tikv_client::Error;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -19,14 +19,8 @@ use crate::transaction::messages::{Context, GetRequest};
 
 impl Routes {
     /// [`Routes::wake`] of the regions that hold these keys, as PD knows them now.
-    pub(crate) fn wake_regions_of(self: &Arc<Self>, mut keys: Vec<Bytes>) {
-        keys.sort_unstable();
-        let state = (self.pd.clone(), keys.into_iter().peekable());
-        self.wake(stream::unfold(state, |(pd, mut keys)| async move {
-            let route = Route::from(pd.locate(&keys.next()?).await.ok()?);
-            while keys.next_if(|key| route.span.contains(key)).is_some() {}
-            Some((route, (pd, keys)))
-        }));
+    pub(crate) fn wake_regions_of(self: &Arc<Self>, keys: Vec<Bytes>) {
+        self.wake(self.pd.clone().locate_all(keys).map(|(located, _)| located.into()));
     }
 
     /// Nobody waits for it, and it is left out when too many are under way: a leader that hangs gives cause again.
