@@ -9,7 +9,7 @@ use base::Clock;
 use bytes::Bytes;
 use engine::{
     Batch, CommitError, Engine, FilePlace, KeySpan, Limits, ReadError, Scan, ScanPage, Snapshot,
-    UnavailableSpans, Usage, Verified, Write,
+    UnavailableSpans, Usage, Verified,
 };
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -199,7 +199,7 @@ impl Engine for MeasuredEngine {
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
         let MeasuredEngine { engine, metrics, clock } = self;
         metrics.commit_records.count(batch.writes.len() as u64);
-        metrics.commit_bytes.count(batch.writes.iter().map(bytes_of).sum());
+        metrics.commit_bytes.count(batch.bytes() as u64);
         let begun = clock.now();
         let waiting = metrics.silence.wait(begun);
         let outcome = engine.commit(batch).await;
@@ -259,14 +259,6 @@ impl Engine for MeasuredEngine {
     async fn close(&self) {
         self.engine.close().await;
     }
-}
-
-fn bytes_of(write: &Write) -> u64 {
-    let value_len = match write {
-        Write::Put(_, value) | Write::Insert(_, value) => value.len(),
-        Write::Delete(_) => 0,
-    };
-    (write.key().len() + value_len) as u64
 }
 
 #[async_trait]
