@@ -41,10 +41,11 @@ enum Cause {
 impl Shared {
     /// See [`engine::Engine::commit`].
     pub(crate) async fn commit_batch(&self, batch: &Batch) -> Result<(), CommitError> {
+        let keys = || batch.writes.iter().map(|write| write.key().clone()).collect();
         tokio::select! {
             biased;
             committed = self.commit_in_tries(batch) => committed,
-            never = self.look_for_unavailable(batch), if batch.is_impatient => match never {},
+            never = self.look_for_unavailable(keys), if batch.is_impatient => match never {},
         }
     }
 

@@ -19,7 +19,7 @@ use crate::shared::{Shared, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
 use crate::standstill::{OnStandstill, Watch};
 use crate::transaction::Lane;
-use crate::unavailable::{await_answers, survey};
+use crate::unavailable::{UNAVAILABLE, await_answers, survey};
 
 /// The engine on a TiKV cluster. Cheap to share; several may use a cluster at the same time, in one process or many.
 ///
@@ -134,6 +134,16 @@ impl Engine for TikvEngine {
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.check_open()?;
         self.shared.readers.carry_out(get_unchanging(self.shared.clone(), keys.to_vec(), Lane::Normal)).await
+    }
+
+    async fn get_impatiently(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let needs = |spans: &UnavailableSpans| keys.iter().any(|key| spans.contains(key));
+        tokio::select! {
+            biased;
+            _ = self.shared.transactions.unavailable().wait_for(needs) => Err(ReadError::Unavailable(UNAVAILABLE.to_owned())),
+            read = self.get_many(keys) => read,
+            never = self.shared.look_for_unavailable(|| keys.to_vec()) => match never {},
+        }
     }
 
     async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {

@@ -103,9 +103,9 @@ pub(crate) const LONG_READS_BYTES_MAX: usize = 9 << 20;
 /// For how long a bulk read counts as under way.
 pub(crate) const BULK_TURN_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// An impatient commit that has taken so long asks whether its regions answer: a hundred times what one takes as a rule.
+/// An impatient commit or read that has taken so long asks whether its regions answer: a hundred times what one takes as a rule.
 pub(crate) const LOOK_AFTER: Duration = Duration::from_secs(1);
-/// So many commits do that at a time: where TiKV is only slow, all take long.
+/// So many of them do that at a time: where TiKV is only slow, all take long.
 pub(crate) const LOOKING_COMMITS_MAX: usize = 16;
 /// Regions that each of them asks at a time, and of those that are unavailable.
 pub(crate) const PROBES_AT_ONCE_MAX: usize = 64;

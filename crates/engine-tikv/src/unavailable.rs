@@ -1,4 +1,4 @@
-//! Regions that do not answer while others may (ADR 0054). A commit that takes long looks for them, and they are asked until they answer.
+//! Regions that do not answer while others may (ADR 0054). An impatient commit or read that takes long looks for them, and they are asked until they answer.
 //!
 //! What decides is a read of its own, not the commit's error: a commit can be slow or refused for reasons that the next one has not.
 
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Batch, KeySpan, UnavailableSpans};
+use engine::{KeySpan, UnavailableSpans};
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use tokio::sync::{Notify, Semaphore, watch};
 use tracing::{info, warn};
@@ -23,14 +23,14 @@ use crate::limits::{
 use crate::pd::Located;
 use crate::shared::Shared;
 
-/// Why a batch is refused that needs one.
+/// Why a batch or a read is refused that needs one.
 pub(crate) const UNAVAILABLE: &str = "a region of TiKV that it needs does not answer";
 
 /// See the module.
 pub(crate) struct Unavailable {
     /// By their ids.
     regions: watch::Sender<HashMap<u64, Region>>,
-    /// A permit for each commit that is looking.
+    /// A permit for each commit or read that is looking.
     looking: Semaphore,
     /// Told when one of them has found something.
     found: Notify,
@@ -96,15 +96,16 @@ impl Unavailable {
 }
 
 impl Shared {
-    /// For beside the commit of `batch`: asks its regions again and again, once that has taken long. A leader that has lost its
-    /// followers still answers reads for some seconds.
-    pub(crate) async fn look_for_unavailable(&self, batch: &Batch) -> Infallible {
+    /// For beside a commit or a read of these `keys`: asks their regions again and again, once that has taken long. A leader that has lost
+    /// its followers still answers reads for some seconds.
+    pub(crate) async fn look_for_unavailable(&self, keys: impl Fn() -> Vec<Bytes>) -> Infallible {
         let unavailable = self.transactions.unavailable();
         loop {
             self.config.clock.sleep(LOOK_AFTER).await;
             if let Ok(_turn) = unavailable.looking.try_acquire() {
                 // Boxed: it is large and rare.
-                let look = async { self.find_silent(self.regions_of(batch).await, PROBES_AT_ONCE_MAX).await };
+                let look =
+                    async { self.find_silent(self.regions_of(keys()).await, PROBES_AT_ONCE_MAX).await };
                 if Box::pin(look).await {
                     unavailable.found.notify_one();
                 }
@@ -146,8 +147,7 @@ impl Shared {
     }
 
     /// As PD has them now, and as far as it says: a border that is out of date would hold up the wrong keys.
-    async fn regions_of(&self, batch: &Batch) -> Vec<Region> {
-        let keys = batch.writes.iter().map(|write| write.key().clone()).collect();
+    async fn regions_of(&self, keys: Vec<Bytes>) -> Vec<Region> {
         // A copy: it may share its memory with a whole request.
         let region = |(located, key): (Located, Bytes)| Region::of(located, Bytes::copy_from_slice(&key));
         self.pd.clone().locate_all(keys).map(region).collect().await

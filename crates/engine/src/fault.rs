@@ -109,7 +109,8 @@ impl FaultEngine {
         self.shared.is_clock_silent.store(true, Ordering::Relaxed);
     }
 
-    /// Each batch with a key in these spans is refused from now on. They are [`Engine::unavailable`] when an impatient one was.
+    /// Each batch with a key in these spans is refused from now on, and each impatient read. They are [`Engine::unavailable`] when
+    /// something impatient was.
     pub fn take_down(&self, spans: impl IntoIterator<Item = KeySpan>) {
         *self.shared.down.lock() = (spans.into_iter().collect(), false);
     }
@@ -214,6 +215,8 @@ impl FaultEngine {
     }
 }
 
+const DOWN: &str = "injected fault: a part is down";
+
 /// The same text for all, so that nobody can tell from it what really happened.
 fn lost_answer() -> CommitError {
     CommitError::Undetermined("injected fault: the answer was lost".into())
@@ -228,12 +231,18 @@ impl Shared {
     }
 
     fn meet_what_is_down(&self, batch: &Batch) -> Result<(), CommitError> {
-        let (down, is_known) = &mut *self.down.lock();
-        if !batch.needs(down) {
-            return Ok(());
+        match self.is_down(|down| batch.needs(down), batch.is_impatient) {
+            true => Err(CommitError::Unavailable(DOWN.into())),
+            false => Ok(()),
         }
-        *is_known |= batch.is_impatient;
-        Err(CommitError::Unavailable("injected fault: a part is down".into()))
+    }
+
+    /// Whether a call `needs` what is down. One that is impatient makes that known.
+    fn is_down(&self, needs: impl Fn(&UnavailableSpans) -> bool, is_impatient: bool) -> bool {
+        let (down, is_known) = &mut *self.down.lock();
+        let is_down = needs(down);
+        *is_known |= is_down && is_impatient;
+        is_down
     }
 
     async fn meet_read_fault(&self) -> Result<(), ReadError> {
@@ -261,6 +270,13 @@ impl Engine for FaultEngine {
 
     async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.shared.bulk_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.get_many(keys).await
+    }
+
+    async fn get_impatiently(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        if self.shared.is_down(|down| keys.iter().any(|key| down.contains(key)), true) {
+            return Err(ReadError::Unavailable(DOWN.into()));
+        }
         self.get_many(keys).await
     }
 

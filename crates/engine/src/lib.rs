@@ -58,6 +58,12 @@ pub trait Engine: Send + Sync + 'static {
         self.get_many(keys).await
     }
 
+    /// As [`Engine::get_many`], for what a batch waits for, and all else with it: fails as soon as a key is found to be
+    /// [unavailable](Engine::unavailable).
+    async fn get_impatiently(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        self.get_many(keys).await
+    }
+
     /// Applies `batch` atomically and durably.
     ///
     /// Cancel-safety: when the future is dropped, the batch may be applied or not, as after
@@ -116,7 +122,8 @@ pub trait Engine: Send + Sync + 'static {
     }
 
     /// Where this process knows that no commit gets through at present, though others may. It finds that out with a batch that
-    /// [is impatient](Batch::is_impatient), and finds out by itself when it is over. Advice: no outcome depends on it. Cheap: no I/O.
+    /// [is impatient](Batch::is_impatient), or [such a read](Engine::get_impatiently), and finds out by itself when it is over. Advice:
+    /// no outcome depends on it. Cheap: no I/O.
     ///
     /// An engine that is on one machine has none.
     fn unavailable(&self) -> UnavailableSpans {

@@ -40,11 +40,13 @@ pub(crate) struct Found {
     pub(crate) key_value: Option<Bytes>,
 }
 
-/// Whether a read may wait for its turn at the engine.
+/// How long a read may wait at the engine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadClass {
     /// A write waits for it, or all that this server shows.
     Normal,
+    /// See [`Engine::get_impatiently`].
+    Impatient,
     /// See [`Engine::get_bulk`].
     Bulk,
 }
@@ -178,6 +180,7 @@ impl Values {
         match class {
             ReadClass::Bulk if bytes >= BULK_BYTES_MIN => self.engine.get_bulk(&keys, bytes).await,
             ReadClass::Bulk | ReadClass::Normal => self.engine.get_many(&keys).await,
+            ReadClass::Impatient => self.engine.get_impatiently(&keys).await,
         }
     }
 

@@ -1,9 +1,11 @@
 //! One region does not answer, and the others do (ADR 0054).
 
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine, KeySpan};
+use engine::{Batch, CommitError, Engine, KeySpan, ReadError};
+use futures_util::FutureExt;
 
 use super::cluster::{Cluster, batch_of, values};
+use crate::unavailable::UNAVAILABLE;
 use crate::{Config, TikvEngine};
 
 /// A slot and a key in a region that stays well, a key in one that does not, and one behind that.
@@ -57,6 +59,21 @@ async fn a_region_without_a_leader_and_one_that_hangs_are_found_and_left_out_unt
         until_only(&engine, 0).await;
         assert_eq!(values(&engine, &[&down]).await, [None], "{fault}");
         assert_eq!(engine.commit(impatient(&cluster.key("c"), &[&down])).await, Ok(()), "{fault}");
+    };
+    tokio::join!(with("notleader"), with("stall"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_impatient_read_finds_them_too_and_reads_all_others() {
+    let with = async |fault| {
+        let cluster = Cluster::with_faults();
+        let ([slot, well, down, _], engine) = (regions(&cluster).await, cluster.connect().await);
+        engine.commit(impatient(&slot, &[&well, &down])).await.unwrap();
+        take_down(&cluster, &down, fault).await;
+        let refused = engine.get_impatiently(&[well.clone(), down.clone()]).await;
+        assert_eq!(refused, Err(ReadError::Unavailable(UNAVAILABLE.to_owned())), "{fault}");
+        assert_eq!(engine.get_impatiently(&[down]).now_or_never(), Some(refused), "{fault}");
+        assert_eq!(engine.get_impatiently(&[well]).await, Ok(vec![Some("value".into())]), "{fault}");
     };
     tokio::join!(with("notleader"), with("stall"));
 }

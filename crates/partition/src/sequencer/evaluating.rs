@@ -164,9 +164,13 @@ impl Sequencer {
             return Err(failure.clone().into());
         }
         let keys: Vec<Bytes> = found.iter().map(|found| found.object_key.clone()).collect();
-        let values = self.shared.values.load(found, self.newest, ReadClass::Normal).await;
+        let values = self.shared.values.load(found, self.newest, ReadClass::Impatient).await;
         if let Err(failure @ ReadFailure::Unavailable(_)) = &values {
-            round.unreadable = Some(failure.clone());
+            // What is known to be unavailable fails at once from now on, and says nothing of other keys.
+            let unavailable = self.shared.engine.unavailable();
+            if !keys.iter().any(|key| unavailable.contains(key)) {
+                round.unreadable = Some(failure.clone());
+            }
         }
         round.at_hand.extend(keys.into_iter().zip(values?));
         Ok(())

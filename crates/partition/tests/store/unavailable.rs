@@ -8,10 +8,13 @@ use base::ManualClock;
 use engine::KeySpan;
 use futures_util::FutureExt;
 use layout::log::{PartitionId, Slot};
-use model::{DeleteOp, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Txn};
-use partition::TxnFailure;
+use model::{
+    Compare, CompareOperator, CompareTarget, DeleteOp, KeyRange, LeaseId, LeaseTtl, Op, RangeOp,
+    ReadRevision, Txn,
+};
+use partition::{ReadFailure, TxnFailure};
 
-use crate::common::{Machine, key, put, put_op, settle, space};
+use crate::common::{Machine, forgetful, key, put, put_op, settle, space};
 use crate::turns::narrow;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -79,6 +82,24 @@ async fn after_six_seconds_its_client_hears_that_it_has_not_happened() {
     }
     assert!(matches!(needy.await, Err(TxnFailure::Unavailable(why)) if why.contains("does not answer")));
     assert_eq!(newest(&machine).await, (2, 1));
+}
+
+#[tokio::test]
+async fn who_compares_a_value_there_fails_and_who_compares_another_in_the_same_batch_does_not() {
+    let machine = Machine::start(forgetful()).await;
+    for name in ["b", "c"] {
+        machine.put(name, "1").await;
+    }
+    machine.engine.take_down([objects_of("b")]);
+    let put_if = |name| {
+        let (range, target) = (KeyRange::single(&key(name)), CompareTarget::Value("1".into()));
+        let compares = vec![Compare { range, operator: CompareOperator::Equal, target }];
+        machine.txn(Txn { compares, ..put("a", name) })
+    };
+    let (needy, other) = tokio::join!(put_if("b"), put_if("c"));
+    assert!(matches!(needy, Err(TxnFailure::Read(ReadFailure::Unavailable(_)))), "{needy:?}");
+    other.unwrap();
+    assert_eq!(newest(&machine).await, (4, 3));
 }
 
 #[tokio::test]

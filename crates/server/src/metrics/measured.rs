@@ -191,6 +191,11 @@ impl Engine for MeasuredEngine {
         timed((metrics, clock.as_ref()), &metrics.get_many_secs, engine.get_many(keys)).await
     }
 
+    async fn get_impatiently(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let MeasuredEngine { engine, metrics, clock } = self;
+        timed((metrics, clock.as_ref()), &metrics.get_many_secs, engine.get_impatiently(keys)).await
+    }
+
     async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
         let MeasuredEngine { engine, metrics, clock } = self;
         timed((metrics, clock.as_ref()), &metrics.get_bulk_secs, engine.get_bulk(keys, bytes)).await
@@ -309,6 +314,8 @@ mod tests {
             (engine.get_bulk(&["slot".into()], 10).await.unwrap(), inner.take_bulk_bytes()),
             (vec![None], 10)
         );
+        inner.take_down([KeySpan { start: "x".into(), end: None }]);
+        engine.get_impatiently(&["x".into()]).await.unwrap_err();
         let insert = || {
             let mut batch = Batch::new();
             batch.insert("slot", "0123456789");
