@@ -15,7 +15,7 @@
 // seven partitions and more, while clients are at one of them or at all. Faults of a fleet are in fleet_faults.go: servers
 // that are killed, stopped and restarted, cables that are pulled, an engine that fails, regions and partitions that are split
 // and moved. Its log is read while it is served. ORLOP_TEST_PD names a real cluster to use instead; where the engine is to
-// fail, the TiKV server for tests stands in front of it. Two more scenarios (tikv_faults.go) strike TiKV and PD themselves,
+// fail, the TiKV server for tests stands in front of it. More scenarios (tikv_faults.go) strike TiKV and PD themselves,
 // and run where ORLOP_TEST_PD_BIN and ORLOP_TEST_TIKV_BIN name the programs.
 //
 // Each scenario prints its seed, and ORLOP_ROBUSTNESS_SEED gives one back: it decides when which fault strikes, what a

@@ -246,15 +246,19 @@ func takeARegionDown(from, to string) func(*run) {
 		for _, method := range []string{"KvPrewrite", "KvBatchRollback", "KvBatchGet"} {
 			r.fleet.engine("/inject", "method", method, "kind", kind, "region", region, "count", "1000000")
 		}
-		knows := func(m *member) bool {
-			regions, _ := m.metric("orlop_engine_unavailable_regions")
-			return regions > 0
-		}
-		harness.Eventually(r.T, "a server has found the region", func() bool { return slices.ContainsFunc(r.fleet.members, knows) })
+		harness.Eventually(r.T, "a server has found the region", r.fleet.leavesARegionOut)
 		r.pause(r.between(300*time.Millisecond, 2*time.Second))
 		r.fleet.engine("/clear")
-		harness.Eventually(r.T, "the region is used again", func() bool { return !slices.ContainsFunc(r.fleet.members, knows) })
+		harness.Eventually(r.T, "the region is used again", func() bool { return !r.fleet.leavesARegionOut() })
 	}
+}
+
+// leavesARegionOut says whether any server knows of an unavailable one.
+func (f *fleet) leavesARegionOut() bool {
+	return slices.ContainsFunc(f.members, func(m *member) bool {
+		regions, _ := m.metric("orlop_engine_unavailable_regions")
+		return regions > 0
+	})
 }
 
 // splitAndMove splits a partition, and gives one to another server. What struck before may not be over: a call to TiKV that was set

@@ -1,6 +1,7 @@
 package robustness
 
 import (
+	"syscall"
 	"testing"
 	"time"
 
@@ -116,6 +117,20 @@ func TestAFleetOnARealTikvWhoseStoresDieAndSleep(t *testing.T) {
 		fleetOn:    cluster.Tikv,
 		strike:     inTurn(moveRegions, cluster.killAStore, cluster.stopAStore, cluster.killAStoreAndTheLeader),
 		strikesMin: 4,
+	})
+}
+
+func TestAFleetOnARealTikvWhoseStoreOfObjectsDiesAndSleeps(t *testing.T) {
+	cluster := realCluster{harness.StartTikvCluster(t)}
+	signal := func(signal syscall.Signal) func(*harness.Store) {
+		return func(store *harness.Store) { store.Signal(signal) }
+	}
+	play(t, scenario{
+		traffic: traffic.Kubernetes,
+		fleetOn: cluster.Tikv,
+		strike: inTurn(cluster.strikeAStoreOfObjects("was killed", (*harness.Store).Kill9, (*harness.Store).Spawn),
+			cluster.strikeAStoreOfObjects("fell asleep", signal(syscall.SIGSTOP), signal(syscall.SIGCONT))),
+		strikesMin: 2,
 	})
 }
 

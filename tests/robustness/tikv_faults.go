@@ -52,6 +52,42 @@ func (c realCluster) killAStoreAndTheLeader(r *run) {
 	c.AwaitReplicas(r.T)
 }
 
+// strikeAStoreOfObjects ends one that leads the region of some pods and no other: all else is to go on before TiKV has elected.
+func (c realCluster) strikeAStoreOfObjects(fault string, strike, mend func(*harness.Store)) func(*run) {
+	return func(r *run) {
+		const pods = "\x04/registry/pods/default/"
+		store := c.leadAlone(r, c.Prefix+pods+"a", c.Prefix+pods+"n")
+		strike(store)
+		since := time.Now()
+		harness.Eventually(r.T, "a server has found the region", r.fleet.leavesARegionOut)
+		r.Logf("a store of objects %s: its region was found after %v", fault, time.Since(since).Round(100*time.Millisecond))
+		r.awaitWrites("the region was found")
+		harness.Eventually(r.T, "the region is used at its next leader", func() bool { return !r.fleet.leavesARegionOut() })
+		r.Logf("it was used again %v after the fault", time.Since(since).Round(100*time.Millisecond))
+		mend(store)
+		c.AwaitReplicas(r.T)
+	}
+}
+
+// leadAlone makes a region of the keys between two, and returns a store that leads no other of the fleet's.
+// PD moves no leader from then on.
+func (c realCluster) leadAlone(r *run, from, to string) *harness.Store {
+	harness.Eventually(r.T, "PD's schedulers pause", func() bool {
+		return c.AskPD("schedulers/all", map[string]any{"delay": time.Hour.Seconds()}, nil) == nil
+	})
+	r.splitRealRegion(from)
+	r.splitRealRegion(to)
+	alone := r.regionOf(from)
+	other := alone.Peers[slices.IndexFunc(alone.Peers, func(peer harness.Peer) bool { return peer.Store != alone.Leader.Store })]
+	for _, key := range []string{c.Prefix, to} {
+		moved := func(region harness.Region) bool { return region.Leader.Store == other.Store }
+		r.operate(key, "transfer-leader", moved, func(region harness.Region) operator {
+			return operator{"region_id": region.ID, "to_store_id": other.Store}
+		})
+	}
+	return c.storeThatLeads(r, from)
+}
+
 // replacePDsLeader is what an upgrade of PD begins with.
 func (c realCluster) replacePDsLeader(r *run) {
 	harness.Eventually(r.T, "PD's leader resigns", func() bool { return c.AskPD("leader/resign", struct{}{}, nil) == nil })
@@ -86,10 +122,13 @@ func (c realCluster) killAll(r *run) {
 
 // storeOfTheLeadersLog returns the store that nobody can do without: it leads the region with the log of partition 0.
 func (c realCluster) storeOfTheLeadersLog(r *run) *harness.Store {
+	return c.storeThatLeads(r, c.Prefix+"\x02\x00\x00\x00\x00\xff")
+}
+
+func (c realCluster) storeThatLeads(r *run, key string) *harness.Store {
 	var found struct{ Store struct{ Address string } }
 	harness.Eventually(r.T, "PD says where a store is", func() bool {
-		region := r.regionOf(c.Prefix + "\x02\x00\x00\x00\x00\xff")
-		return c.AskPD(fmt.Sprint("store/", region.Leader.Store), nil, &found) == nil
+		return c.AskPD(fmt.Sprint("store/", r.regionOf(key).Leader.Store), nil, &found) == nil
 	})
 	return c.Stores[slices.IndexFunc(c.Stores, func(store *harness.Store) bool { return store.Addr() == found.Store.Address })]
 }
@@ -97,10 +136,7 @@ func (c realCluster) storeOfTheLeadersLog(r *run) *harness.Store {
 // moveRealRegion has a region begin at the key and gives it another leader, where there are several stores. Now and then
 // it is merged again.
 func (r *run) moveRealRegion(key string) {
-	begins := func(region harness.Region) bool { return strings.EqualFold(region.Start, regionKey(key)) }
-	r.operate(key, "split-region", begins, func(region harness.Region) operator {
-		return operator{"region_id": region.ID, "policy": "usekey", "keys": []string{regionKey(key)}}
-	})
+	r.splitRealRegion(key)
 	if before := r.regionOf(key); len(before.Peers) > 1 {
 		moved := func(region harness.Region) bool { return region.Leader.Store != before.Leader.Store }
 		r.operate(key, "transfer-leader", moved, func(region harness.Region) operator {
@@ -108,7 +144,7 @@ func (r *run) moveRealRegion(key string) {
 		})
 	}
 	if r.random.Intn(3) == 0 {
-		merged := func(region harness.Region) bool { return !begins(region) }
+		merged := func(region harness.Region) bool { return !beginsAt(region, key) }
 		r.operate(key, "merge-region", merged, func(region harness.Region) operator {
 			// The one before it comes first. Without an answer PD refuses, and is asked again.
 			var beside struct{ Regions [2]harness.Region }
@@ -116,6 +152,17 @@ func (r *run) moveRealRegion(key string) {
 			return operator{"source_region_id": region.ID, "target_region_id": beside.Regions[0].ID}
 		})
 	}
+}
+
+func (r *run) splitRealRegion(key string) {
+	begins := func(region harness.Region) bool { return beginsAt(region, key) }
+	r.operate(key, "split-region", begins, func(region harness.Region) operator {
+		return operator{"region_id": region.ID, "policy": "usekey", "keys": []string{regionKey(key)}}
+	})
+}
+
+func beginsAt(region harness.Region, key string) bool {
+	return strings.EqualFold(region.Start, regionKey(key))
 }
 
 // operator is what PD is asked to do with a region.
