@@ -36,8 +36,20 @@ func splitsFailNoRequest(s *suite) {
 	})
 }
 
-// failsNoRequest disturbs the store several times while a new namespace is written, read and watched.
+// failsNoRequest disturbs the store several times under load.
 func (s *suite) failsNoRequest(namespace string, disturb func(round int) error) {
+	var rounds []func()
+	for round := range rollingRounds {
+		rounds = append(rounds, func() { s.must(disturb(round)) })
+	}
+	for _, kind := range s.disturbUnderLoad(namespace, rounds...) {
+		s.Errorf("kube-apiserver has failed requests of this kind: %s", kind)
+	}
+}
+
+// disturbUnderLoad runs the rounds while a new namespace is written, read and watched without a failure, also between them. It returns
+// the kinds of requests of which kube-apiserver has failed any meanwhile.
+func (s *suite) disturbUnderLoad(namespace string, rounds ...func()) (failed []string) {
 	ns := s.namespace(namespace)
 	defer s.expectHistoryKept(s.observeHistory())
 	failedBefore := s.failedRequests()
@@ -71,20 +83,21 @@ func (s *suite) failsNoRequest(namespace string, disturb func(round int) error) 
 		})
 	}
 	more()
-	for round := range rollingRounds {
-		s.must(disturb(round))
+	for _, round := range rounds {
+		round()
 		more()
 	}
 	close(stop)
 	tasks.Wait()
 	records := s.settleAll(objects, slices.Concat(written...))
-	s.Logf("%d objects over %d rounds", len(records), rollingRounds)
+	s.Logf("%d objects over %d rounds", len(records), len(rounds))
 	watchers.expect(s, records)
 	for kind, count := range s.failedRequests() {
 		if count != failedBefore[kind] {
-			s.Errorf("kube-apiserver has failed %s requests of this kind, and before %q: %s", count, failedBefore[kind], kind)
+			failed = append(failed, kind)
 		}
 	}
+	return failed
 }
 
 // readUntil gets an object from the store, and lists others consistently, until that fails or it is told to stop.

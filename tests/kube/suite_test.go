@@ -72,6 +72,7 @@ func TestKubernetesOnAFleet(t *testing.T) {
 	}
 	startSuite(t, cluster.Fleet).run(everyday, []part{
 		{"SplitsFailNoRequest", splitsFailNoRequest},
+		{"RegionThatIsDownFailsOnlyItsWrites", regionThatIsDownFailsOnlyItsWrites},
 		{"RollingRestartFailsNoRequest", rollingRestartFailsNoRequest},
 		{"CrashOfTheLeaderLosesNothing", crashOfTheStoreLosesNothing},
 		{"ReadinessChecksAllPassAtTheEnd", readinessChecksAllPass},

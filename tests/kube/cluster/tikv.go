@@ -8,6 +8,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,6 +20,8 @@ type tikv struct {
 	binary string
 	logDir string
 	pd     string
+	// admin is where faults are ordered. A real cluster has none.
+	admin string
 	// prefix is of this run alone: a real cluster holds the keys of earlier ones.
 	prefix  string
 	process *Process
@@ -43,14 +46,49 @@ func (t *tikv) start(ctx context.Context) error {
 			return err
 		}
 		for line := range strings.SplitSeq(string(content), "\n") {
-			var addresses struct{ PD string }
+			var addresses struct{ PD, Admin string }
 			if json.Unmarshal([]byte(line), &addresses) == nil && addresses.PD != "" {
-				t.pd = addresses.PD
+				t.pd, t.admin = addresses.PD, addresses.Admin
 				return nil
 			}
 		}
 		return errors.New("it has not printed an address")
 	})
+}
+
+// TakesFaults says whether the engine is one that can be made to fail.
+func (s *Store) TakesFaults() bool { return s.engine != nil && s.engine.admin != "" }
+
+// TakeRegionDown has the objects between two keys lie in a region of their own, which has no leader until [Store.MendRegions].
+func (s *Store) TakeRegionDown(ctx context.Context, from, to string) error {
+	objects := s.engine.prefix + "\x04"
+	for _, key := range []string{from, to} {
+		if _, err := s.engine.order(ctx, "split", url.Values{"key": {objects + key}}); err != nil {
+			return err
+		}
+	}
+	region, err := s.engine.order(ctx, "region", url.Values{"key": {objects + from}})
+	if err != nil {
+		return err
+	}
+	for _, method := range []string{"KvPrewrite", "KvBatchRollback", "KvBatchGet"} {
+		fault := url.Values{"method": {method}, "kind": {"notleader"}, "region": {region}, "count": {"1000000"}}
+		if _, err := s.engine.order(ctx, "inject", fault); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// MendRegions ends all faults of the engine.
+func (s *Store) MendRegions(ctx context.Context) error {
+	_, err := s.engine.order(ctx, "clear", nil)
+	return err
+}
+
+// order asks for one of the things that `tikv-server -explain` lists.
+func (t *tikv) order(ctx context.Context, what string, values url.Values) (string, error) {
+	return get(ctx, http.DefaultClient, "http://"+t.admin+"/"+what+"?"+values.Encode())
 }
 
 // get returns what a page says.
