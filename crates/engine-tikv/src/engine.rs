@@ -137,7 +137,7 @@ impl Engine for TikvEngine {
     }
 
     async fn get_impatiently(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        let needs = |spans: &UnavailableSpans| keys.iter().any(|key| spans.contains(key));
+        let needs = |spans: &UnavailableSpans| spans.contains_any(keys);
         tokio::select! {
             biased;
             _ = self.shared.transactions.unavailable().wait_for(needs) => Err(ReadError::Unavailable(UNAVAILABLE.to_owned())),

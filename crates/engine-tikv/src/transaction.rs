@@ -210,7 +210,8 @@ impl Transaction {
     /// Completes when it is impatient, and needs a region that is unavailable: with all of these.
     async fn loses_patience(&self) -> UnavailableSpans {
         let Mutations { all, is_impatient, .. } = &self.mutations;
-        let is_needed = |spans: &UnavailableSpans| all.iter().any(|mutation| spans.contains(&mutation.key));
+        let is_needed =
+            |spans: &UnavailableSpans| spans.contains_any(all.iter().map(|mutation| &mutation.key));
         self.unavailable.wait_for(|spans| *is_impatient && is_needed(spans)).await
     }
 

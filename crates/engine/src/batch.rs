@@ -65,7 +65,7 @@ impl Batch {
 
     /// Whether it writes to any of these spans.
     pub fn needs(&self, spans: &UnavailableSpans) -> bool {
-        self.writes.iter().any(|write| spans.contains(write.key()))
+        spans.contains_any(self.writes.iter().map(Write::key))
     }
 
     /// The bytes of its keys and values.

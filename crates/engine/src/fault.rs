@@ -274,7 +274,7 @@ impl Engine for FaultEngine {
     }
 
     async fn get_impatiently(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        if self.shared.is_down(|down| keys.iter().any(|key| down.contains(key)), true) {
+        if self.shared.is_down(|down| down.contains_any(keys), true) {
             return Err(ReadError::Unavailable(DOWN.into()));
         }
         self.get_many(keys).await

@@ -1,5 +1,7 @@
 //! The parts of an engine that are known not to answer, while others may.
 
+use bytes::Bytes;
+
 use crate::KeySpan;
 
 /// Keys at which no commit gets through at present: see [`crate::Engine::unavailable`]. The default is none.
@@ -25,7 +27,12 @@ impl UnavailableSpans {
         self.first_that_ends_above(key).is_some_and(|span| *span.start <= *key)
     }
 
-    /// Whether any key of `keys` is.
+    /// Whether any of these keys is.
+    pub fn contains_any<'k>(&self, keys: impl IntoIterator<Item = &'k Bytes>) -> bool {
+        keys.into_iter().any(|key| self.contains(key))
+    }
+
+    /// Whether any key of the span `keys` is.
     pub fn overlaps(&self, keys: &KeySpan) -> bool {
         self.first_that_ends_above(&keys.start)
             .is_some_and(|span| ends_above(keys, &keys.start) && ends_above(keys, &span.start))

@@ -167,8 +167,7 @@ impl Sequencer {
         let values = self.shared.values.load(found, self.newest, ReadClass::Impatient).await;
         if let Err(failure @ ReadFailure::Unavailable(_)) = &values {
             // What is known to be unavailable fails at once from now on, and says nothing of other keys.
-            let unavailable = self.shared.engine.unavailable();
-            if !keys.iter().any(|key| unavailable.contains(key)) {
+            if !self.shared.engine.unavailable().contains_any(&keys) {
                 round.unreadable = Some(failure.clone());
             }
         }
