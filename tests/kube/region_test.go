@@ -14,7 +14,7 @@ import (
 // also in the same partition. A change of one of them is refused, and has not happened when the region is back.
 func regionThatIsDownFailsOnlyItsWrites(s *suite) {
 	if !s.Store.TakesFaults() {
-		s.Skip("a real TiKV cannot be told to take a region down")
+		s.Skip("this suite reaches a real TiKV directly, not through the server that injects faults")
 	}
 	ns := s.namespace("region-down")
 	s.kubectl("", "create", "configmap", "colors", "--from-literal=old=red", "--namespace="+ns)
