@@ -145,7 +145,9 @@ async fn every_kind_of_change_works_through_one_that_does_not_lead() {
     maintenance.alarm(raise).await.unwrap();
     let refused = put(&here, "x", "1").await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
-    assert!(follower.status().await.db_size > 0, "etcdctl divides by it");
+    // It has the size from PD, having written nothing itself.
+    follower.until("etcd_mvcc_db_total_size_in_bytes", |bytes| bytes > 0).await;
+    assert!(follower.status().await.db_size >= 1 << 20);
     // It hears of them with its next heartbeat.
     let told = async || {
         let errors = follower.status().await.errors;

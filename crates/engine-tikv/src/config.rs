@@ -25,7 +25,8 @@ pub struct Config {
     /// The name under which PD keeps how far this store allows others to collect. One for each store on a cluster.
     /// None for a command, which needs nothing but what its snapshots hold themselves.
     pub service: Option<String>,
-    /// Where the store's records are: when one region does not answer, all of these are asked. With none each is found by a commit.
+    /// Where the store's records are: when one region does not answer, all of these are asked. With none each is found by a commit,
+    /// and the store's size is not known.
     pub records: Option<KeySpan>,
     /// The largest message that is taken from TiKV: above the largest record.
     pub message_bytes_max: usize,

@@ -86,9 +86,10 @@ impl TikvEngine {
         self
     }
 
-    /// Follows the members of PD and renewed certificates from now on, each within 10 s.
+    /// Follows the members of PD and renewed certificates from now on, each within 10 s; and the size of the store.
     pub fn keep_up(mut self) -> TikvEngine {
         self.watching.spawn(crate::upkeep::run(self.shared.clone()));
+        self.watching.spawn(crate::size::follow(self.shared.clone()));
         self
     }
 
@@ -163,9 +164,7 @@ impl Engine for TikvEngine {
         if batch.writes.is_empty() {
             return Ok(());
         }
-        self.shared.commit_batch(&batch).await?;
-        self.shared.written_bytes.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
-        Ok(())
+        self.shared.commit_batch(&batch).await
     }
 
     fn prepare(&self, first_insert: Bytes) {
@@ -219,11 +218,11 @@ impl Engine for TikvEngine {
         self.shared.transactions.unavailable().spans()
     }
 
-    /// What this process has committed since it connected, in bytes of keys and values: the cluster does not say what a
-    /// range of keys occupies. It grows with each write, also one that replaces a record, and never falls.
+    /// TiKV's estimate of one replica of each region that has a part of [`Config::records`], with their old versions. Known only to
+    /// an engine that [keeps up](TikvEngine::keep_up).
     fn usage(&self) -> Usage {
-        let written = self.shared.written_bytes.load(Ordering::Relaxed);
-        Usage { total_bytes: written, live_bytes: written }
+        let bytes = self.shared.size_bytes.load(Ordering::Relaxed);
+        Usage { total_bytes: bytes, live_bytes: bytes, is_estimate: true }
     }
 
     /// Moves the cluster's safe point as far as it may go: see [`TikvEngine::advance_gc`]. TiKV gives the space back by

@@ -37,6 +37,7 @@ mod retention;
 mod retry;
 mod scan;
 mod shared;
+mod size;
 mod snapshot;
 mod standstill;
 #[cfg(all(test, feature = "cluster-tests"))]

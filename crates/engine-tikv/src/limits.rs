@@ -123,6 +123,8 @@ pub(crate) const UNREACHED_KEYS_MAX: usize = 256;
 
 /// URLs of members of PD that are remembered. It has three or five.
 pub(crate) const PD_MEMBERS_MAX: usize = 16;
+/// Of an answer of PD's HTTP API. That for the size of the store has some 200 bytes for each store of TiKV.
+pub(crate) const PD_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// A server uses one client of `tikv-client` for so long. That keeps routes and connections for ever, also of stores that were removed.
 pub(crate) const CLIENT_AGE_MAX: Duration = Duration::from_secs(600);
 

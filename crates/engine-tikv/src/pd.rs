@@ -1,5 +1,5 @@
 //! The calls to PD that `tikv-client` does not offer: where regions end and who leads them, how far a service allows to collect,
-//! and moving its clock.
+//! how large regions are, and moving its clock.
 
 mod api;
 mod codec;
@@ -286,23 +286,6 @@ impl Pd {
     /// Moves the safe point of the whole cluster, and returns where it is now: a higher one stays.
     pub(crate) async fn move_safe_point(&self, safe_point: u64) -> Result<u64, PdError> {
         Ok(self.ask(|header| UpdateGcSafePointRequest { header, safe_point }).await?.new_safe_point)
-    }
-
-    /// Has PD give no timestamp below this one any more. Where it is further already, nothing happens.
-    pub(crate) async fn advance_clock(&self, to: u64) -> Result<(), PdError> {
-        const PATH: &str = "/pd/api/v1/admin/reset-ts";
-        // Not with `force-use-larger`: up to 8.5 a leader that has not loaded its time yet would take this one, and give timestamps
-        // a second time (tikv/pd#9124). Without, it refuses the step as too long.
-        let json = format!(r#"{{"tso":"{to}"}}"#);
-        let posting = api::post(self.leader().await?, self.tls.is_some(), PATH, json);
-        let reason = match timeout(REQUEST_TIME_MAX, posting).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) if error.to_string().contains("is smaller than now") => return Ok(()),
-            Ok(Err(error)) => deepest(&*error),
-            Err(_) => "no answer in time".to_owned(),
-        };
-        *self.leader.lock().await = None;
-        Err(PdError(format!("{PATH}: {reason}")))
     }
 
     /// Forgets the connection, as after one that broke.

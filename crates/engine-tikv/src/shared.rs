@@ -38,8 +38,8 @@ pub(crate) struct Shared {
     pub(crate) unreached: Unreached,
     /// A permit for each scan that is given more time.
     pub(crate) slow_scans: Semaphore,
-    /// Bytes of keys and values that this process has committed.
-    pub(crate) written_bytes: AtomicU64,
+    /// What PD has last said of the [size](crate::size) of the store; 0 before.
+    pub(crate) size_bytes: AtomicU64,
     closed: AtomicBool,
 }
 
@@ -58,7 +58,7 @@ impl Shared {
             portion: Portion::default(),
             unreached: Unreached::default(),
             slow_scans: Semaphore::new(SLOW_SCANS_MAX),
-            written_bytes: AtomicU64::new(0),
+            size_bytes: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }
     }

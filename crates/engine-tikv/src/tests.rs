@@ -20,6 +20,7 @@ mod prepared;
 mod pressure;
 mod reads;
 mod retention;
+mod size;
 mod standstill;
 mod tls;
 mod unavailable;

@@ -220,4 +220,13 @@ pub struct Usage {
     pub total_bytes: u64,
     /// Of these, what live records need.
     pub live_bytes: u64,
+    /// The engine has this from others, who take minutes to notice a change and count all as live. Both are 0 until they have said.
+    pub is_estimate: bool,
+}
+
+impl Usage {
+    /// What it comes to if all records are read, and then [the files](Engine::verify) that they are in; `None` where that is not known.
+    pub fn bytes_to_check(self) -> Option<u64> {
+        (!self.is_estimate).then_some(self.live_bytes + self.total_bytes)
+    }
 }

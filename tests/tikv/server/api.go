@@ -11,10 +11,12 @@ import (
 	"google.golang.org/grpc"
 )
 
-// resetPath is the one request of PD's HTTP API that is served here. Faults and counts know it as resetMethod.
+// The requests of PD's HTTP API that are served here, and the methods that faults and counts know them as.
 const (
 	resetPath   = "/pd/api/v1/admin/reset-ts"
 	resetMethod = "ResetTS"
+	statsPath   = "/pd/api/v1/stats/region"
+	statsMethod = "RegionStats"
 )
 
 // resetRequest asks for no timestamp below this one from now on.
@@ -32,6 +34,7 @@ const isFurther = "is smaller than now"
 func (s *Server) servePD(listener net.Listener, calls *grpc.Server) {
 	api := http.NewServeMux()
 	api.HandleFunc("POST "+resetPath, s.reset)
+	api.HandleFunc("GET "+statsPath, s.stats)
 	server := &http.Server{Handler: api, TLSConfig: s.tls.Clone()}
 	s.http = append(s.http, server)
 	if s.tls == nil {
@@ -70,5 +73,16 @@ func (s *Server) reset(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusForbidden)
 	} else {
 		_ = json.NewEncoder(w).Encode("Reset ts successfully.")
+	}
+}
+
+func (s *Server) stats(w http.ResponseWriter, r *http.Request) {
+	start, end := []byte(r.FormValue("start_key")), []byte(r.FormValue("end_key"))
+	if _, met := s.faults.meet(statsMethod, nil); met {
+		http.Error(w, "injected: not executed", http.StatusForbidden)
+	} else if stats, err := s.backend.stats(r.Context(), start, end); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	} else {
+		_ = json.NewEncoder(w).Encode(stats)
 	}
 }

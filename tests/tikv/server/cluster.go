@@ -21,6 +21,7 @@ type cluster struct {
 	clock   clock
 	gc      safePoints
 	locked  lockedKeys
+	sizes   sizes
 }
 
 func newCluster(data string, stores int) (*cluster, error) {
@@ -28,7 +29,7 @@ func newCluster(data string, stores int) (*cluster, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening the data: %w", err)
 	}
-	c := &cluster{client: client, regions: regions}
+	c := &cluster{client: client, regions: regions, sizes: sizes{bytes: map[uint64]int{}}}
 	if err := c.locked.load(client.MvccStore); err != nil {
 		return nil, err
 	}

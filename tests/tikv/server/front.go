@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/url"
 	"sync"
 	"time"
 
@@ -66,6 +67,15 @@ func (f *front) reset(ctx context.Context, timestamp uint64) error {
 		_, err = askHTTP(ctx, http.MethodPost, "http://"+f.real.toPD.Target()+resetPath, request)
 	}
 	return err
+}
+
+func (f *front) stats(ctx context.Context, start, end []byte) (stats regionStats, _ error) {
+	query := url.Values{"start_key": {string(start)}, "end_key": {string(end)}}.Encode()
+	answer, err := askHTTP(ctx, http.MethodGet, "http://"+f.real.toPD.Target()+statsPath+"?"+query, nil)
+	if err == nil {
+		err = json.Unmarshal([]byte(answer), &stats)
+	}
+	return stats, err
 }
 
 func (f *front) close() { f.real.close() }

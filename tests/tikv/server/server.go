@@ -68,6 +68,8 @@ type backend interface {
 	advance(by time.Duration) error
 	// reset has PD give no timestamp below this one any more.
 	reset(ctx context.Context, timestamp uint64) error
+	// stats is of the regions between these keys, which are in the form of [regionKey]. An empty end is none.
+	stats(ctx context.Context, start, end []byte) (regionStats, error)
 	close()
 }
 

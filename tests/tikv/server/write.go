@@ -25,6 +25,7 @@ func (s *store) KvPrewrite(ctx context.Context, r *kvrpcpb.PrewriteRequest) (*kv
 	defer locked.mu.Unlock()
 	response, err := send[kvrpcpb.PrewriteResponse](ctx, s, tikvrpc.CmdPrewrite, &request, r.Context)
 	if err == nil && response.RegionError == nil && len(response.Errors) == 0 {
+		s.cluster.sizes.add(r.Context.GetRegionId(), r.Mutations)
 		for _, mutation := range r.Mutations {
 			if mutation.Op != kvrpcpb.Op_CheckNotExists {
 				locked.holders[string(mutation.Key)] = r.StartVersion

@@ -44,7 +44,10 @@ pub(super) async fn usage_follows_what_is_stored(factory: &dyn Factory) -> Resul
         commit(&*engine, |batch| batch.put(numbered("k", number), value)).await?;
     }
     let usage = sane("with 4 MiB stored")?;
-    ensure!(usage.total_bytes >= BYTES as u64, "4 MiB are stored, and the total is {usage:?}");
+    ensure!(
+        usage.is_estimate || usage.total_bytes >= BYTES as u64,
+        "4 MiB are stored, and the total is {usage:?}"
+    );
     let deletions = batch(|batch| (0..4).for_each(|number| batch.delete(numbered("k", number))));
     engine.commit(deletions).await?;
     engine.reclaim().await?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use base::SystemRandom;
 use check::Pieces;
 use clap::{Args, ValueEnum};
-use engine::{CommitError, Engine, FilePlace, ReadError, Snapshot, Usage, Verified};
+use engine::{CommitError, Engine, FilePlace, ReadError, Snapshot, Verified};
 use engine_embedded::{EmbeddedEngine, OpenError, ReadOnlyEngine, create_data_dir};
 #[cfg(feature = "tikv")]
 use engine_tikv::Collecting;
@@ -295,11 +295,10 @@ impl StoreArguments {
         match self.engine() {
             StoreEngine::Embedded => {
                 let engine = ReadOnlyEngine::open(embedded_config(self.data_dir(), &space))?;
-                let (snapshot, Usage { total_bytes, live_bytes }) = (engine.snapshot()?, engine.usage());
                 Ok(StoreView {
-                    snapshot,
+                    snapshot: engine.snapshot()?,
                     space,
-                    bytes: Some(live_bytes + total_bytes),
+                    bytes: engine.usage().bytes_to_check(),
                     engine: Opened::Embedded { engine: Box::new(engine) },
                 })
             }

@@ -90,10 +90,14 @@ impl ServerMetrics {
             ),
             (
                 "mvcc_db_total_size_in_bytes",
-                "What the engine occupies; on TiKV what this process has written since its start",
+                "What the engine occupies; on TiKV its estimate of one replica, with old versions",
                 &server.total_bytes,
             ),
-            ("mvcc_db_total_size_in_use_in_bytes", "Of that, what live records need", &server.live_bytes),
+            (
+                "mvcc_db_total_size_in_use_in_bytes",
+                "Of that, what live records need; on TiKV all",
+                &server.live_bytes,
+            ),
         ];
         for (name, help, gauge) in sizes {
             registry.register(format!("etcd_{name}"), help, gauge.clone());

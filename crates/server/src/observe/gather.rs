@@ -74,6 +74,7 @@ impl Backend {
         EngineState {
             total_bytes: usage.total_bytes,
             live_bytes: usage.live_bytes,
+            size_is_estimate: usage.is_estimate,
             quota_bytes: self.config.quota_backend_bytes,
             commit_seconds: self.metrics.commit_seconds(),
             fsync_seconds: self.metrics.fsync_seconds(),

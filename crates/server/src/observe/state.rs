@@ -76,6 +76,8 @@ pub struct EngineState {
     pub total_bytes: u64,
     /// Bytes of those that live records need.
     pub live_bytes: u64,
+    /// Both are TiKV's estimate, in which all counts as live; 0 until PD has said.
+    pub size_is_estimate: bool,
     /// The quota in bytes, 0 for none.
     pub quota_bytes: u64,
     /// How long it takes to commit a batch.

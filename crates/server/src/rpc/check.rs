@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use base::{Clock, TaskKind};
 use bytes::Bytes;
 use check::{CheckFailure, Finding, Observer, Phase, Problem, Report};
-use engine::{FilePlace, ReadError, Scan, ScanPage, Snapshot, Usage};
+use engine::{FilePlace, ReadError, Scan, ScanPage, Snapshot};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use parking_lot::Mutex;
 use proto::operator::check_response::Told;
@@ -93,9 +93,8 @@ impl Checking {
     }
 
     fn untold(&self) -> Untold {
-        let Usage { total_bytes, live_bytes } = self.backend.engine.usage();
-        // Records, and then the files that they are in.
-        Untold { messages: Arc::default(), bytes_total: live_bytes + total_bytes }
+        let bytes_total = self.backend.engine.usage().bytes_to_check().unwrap_or(0);
+        Untold { messages: Arc::default(), bytes_total }
     }
 
     /// Checks the records of one snapshot.

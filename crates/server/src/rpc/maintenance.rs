@@ -50,7 +50,7 @@ impl MaintenanceService {
         StatusResponse {
             header: backend.header(revision),
             version: version::SERVER.to_owned(),
-            // Never nothing, as in etcd: etcdctl divides by it. On TiKV a server that has written nothing knows of no bytes.
+            // Never nothing, as in etcd: etcdctl divides by it. On TiKV no bytes are known until PD has said.
             db_size: signed(usage.total_bytes.max(1)),
             db_size_in_use: signed(usage.live_bytes),
             // Zero is nobody.

@@ -97,6 +97,11 @@ fn head(view: &View) -> Vec<Line<'static>> {
         quota => format!("quota {}", bytes(quota as f64)),
     };
     let (total, live) = (bytes(engine.total_bytes as f64), bytes(engine.live_bytes as f64));
+    let size = match (engine.size_is_estimate, engine.total_bytes) {
+        (false, _) => format!("{total}, {live} live"),
+        (true, 0) => "size not known".to_owned(),
+        (true, _) => format!("about {total}"),
+    };
     vec![
         vec![name.clone().bold(), format!("  {}  orlop {version}  term {term}  ", view.url).into(), standing]
             .into(),
@@ -108,8 +113,7 @@ fn head(view: &View) -> Vec<Line<'static>> {
             count(*keys),
         )
         .into(),
-        format!("engine  {total}, {live} live, {quota}   {} waiting", count(engine.queue_transactions))
-            .into(),
+        format!("engine  {size}, {quota}   {} waiting", count(engine.queue_transactions)).into(),
         format!("        commits {}   fsyncs {}", latency(&engine.commits), latency(&engine.fsyncs)).into(),
         format!(
             "watch   {} watchers on {} streams, {} read history   {} events/s   late by {}",

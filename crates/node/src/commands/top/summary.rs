@@ -39,6 +39,7 @@ pub(super) struct Summary {
 pub(super) struct Engine {
     pub(super) total_bytes: u64,
     pub(super) live_bytes: u64,
+    pub(super) size_is_estimate: bool,
     /// 0 for none.
     pub(super) quota_bytes: u64,
     pub(super) commits: Latency,
@@ -150,6 +151,7 @@ impl Since {
         Engine {
             total_bytes: after.total_bytes,
             live_bytes: after.live_bytes,
+            size_is_estimate: after.size_is_estimate,
             quota_bytes: after.quota_bytes,
             commits: self.latency(&before.commit_seconds, &after.commit_seconds),
             fsyncs: self.latency(&before.fsync_seconds, &after.fsync_seconds),

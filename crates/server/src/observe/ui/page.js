@@ -320,8 +320,9 @@ function show(before, state) {
   ]), "only the leader knows them: look there");
 
   const { engine, watch } = state;
+  const estimate = engine.total_bytes ? `about ${bytes(engine.total_bytes)}` : "not known";
   const facts = [
-    ["Size", `${bytes(engine.total_bytes)}, ${bytes(engine.live_bytes)} of it live`],
+    ["Size", engine.size_is_estimate ? estimate : `${bytes(engine.total_bytes)}, ${bytes(engine.live_bytes)} of it live`],
     ["Quota", engine.quota_bytes ? bytes(engine.quota_bytes) : "none"],
     ["Commits", `${rate(commits.rate)}/s, p50 ${seconds(commits.p50)}, p99 ${seconds(commits.p99)}`],
     ["Syncs of the log", `${rate(fsyncs.rate)}/s, p50 ${seconds(fsyncs.p50)}, p99 ${seconds(fsyncs.p99)}`],

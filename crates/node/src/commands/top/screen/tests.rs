@@ -121,6 +121,18 @@ watch   30 watchers on 2 streams, 0 read history   2.0/s events   late by p50 - 
 }
 
 #[test]
+fn an_estimate_of_the_size_is_not_said_to_be_live_and_none_is_not_nothing() {
+    for (total_bytes, line) in
+        [(3 << 30, "engine  about 3.0 GiB, no quota"), (0, "engine  size not known, no")]
+    {
+        let mut state = state(1);
+        (state.engine.total_bytes, state.engine.size_is_estimate) = (total_bytes, true);
+        let shown = shown_at(96, 40, &View { summary: Some(Summary::of(None, state)), ..view() });
+        assert!(shown.contains(line), "{shown}");
+    }
+}
+
+#[test]
 fn a_small_terminal_shows_of_each_table_what_matters_most() {
     let mut state = state(1);
     state.partitions = (0..100).map(|id| partition(id, "/x", None, Some("a"), u64::from(id % 97))).collect();
