@@ -201,8 +201,13 @@ impl Sequencer {
     /// when the partition is recalled before their turn.
     async fn commit(&mut self, mut commands: Vec<Command>, later: &mut Vec<Command>) -> Result<(), Failure> {
         // Behind a batch that was stuck there may be thousands, whose clients have tried again long since.
-        commands.retain(|command| !command.is_abandoned());
-        let Some((held, commands)) = self.hold_for(commands).await else { return Ok(()) };
+        if !self.sift(&mut commands, &mut Vec::new()) {
+            return Ok(());
+        }
+        let Some((mut held, mut commands)) = self.hold_for(commands).await else { return Ok(()) };
+        if !self.sift(&mut commands, &mut held) {
+            return Ok(());
+        }
         let (shared, bytes) = (self.shared.clone(), commands.iter().map(|command| self.weigh(command)).sum());
         let txns = commands.iter().map(|command| self.txns_of(command)).sum();
         let event_bytes = || commands.iter().map(|command| self.event_bytes_of(command)).sum();
@@ -219,6 +224,13 @@ impl Sequencer {
         turn.run(Box::pin(self.commit_held(commands, held, later)), shared.turns.lapse()).await
     }
 
+    /// Takes out what is not to be written now, so that no partition is fetched for it, and no turn taken. Whether anything is left.
+    fn sift(&self, commands: &mut Vec<Command>, held: &mut Vec<HeldLog>) -> bool {
+        commands.retain(|command| !command.is_abandoned());
+        self.put_off(commands, held);
+        !commands.is_empty()
+    }
+
     /// As [`Sequencer::commit`], with nothing left to wait for but revisions.
     async fn commit_held(
         &mut self,
@@ -227,8 +239,7 @@ impl Sequencer {
         later: &mut Vec<Command>,
     ) -> Result<(), Failure> {
         // A log or a turn may have been held by a batch that was stuck.
-        commands.retain(|command| !command.is_abandoned());
-        self.put_off(&mut commands, &mut held);
+        self.sift(&mut commands, &mut held);
         while !commands.is_empty() {
             let mut round = match self.begin(&commands, &held).await {
                 Ok(round) => round,

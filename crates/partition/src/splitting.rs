@@ -124,7 +124,8 @@ impl Splitting {
     ) -> Result<(), Broken> {
         let (space, (_, newest)) = (&self.shared.space, parent.end());
         let writes = vec![Write::Put(space.partitions_key(), space.encode_partitions(map))];
-        let records = Batch { writes, class: BatchClass::Reclaim, ..Batch::new() };
+        // Impatient: the parent's writes wait for it, and need nothing of the region that would have the child's log.
+        let records = Batch { writes, class: BatchClass::Reclaim, is_impatient: true };
         let logs = &mut [&mut **parent, child];
         let bodies = vec![Body::Filler, Body::Takeover];
         match append_to_all(logs, bodies, newest, || records.clone()).await {

@@ -1,9 +1,9 @@
 mod answer;
 mod answered;
 mod leases;
+mod put_off;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use base::{Clock, PlantedBug, before, is_planted};
 use bytes::Bytes;
@@ -28,23 +28,19 @@ use crate::reader::View;
 use crate::role::{Confirmed, Role};
 use crate::rooms::Rooms;
 use crate::route::only_touched;
-use crate::sequencer::{Answer, Command, Reply, UNAVAILABLE};
+use crate::sequencer::{Answer, Command, Reply};
 use crate::splitting::{SplitFailure, Splitting};
 use crate::state::{Follower, PartitionLoad, Shared};
 use crate::traced::Traced;
 pub use answer::{ANSWER_BYTES_MAX, CarriedOut};
 use answered::Answered;
+use put_off::Patience;
 
 /// The transactions that wait for the sequencer together hold at most this many bytes; who comes later waits to
 /// wait, so that a flood of large writes cannot fill the memory.
 pub(crate) const WAITING_BYTES_MAX: usize = 128 << 20;
 /// The room in the queue is counted in pieces of this size.
 pub(crate) const ROOM_BYTES_PER_PERMIT: usize = 1 << 10;
-/// Until which age a transaction is sent again that needs a part of the engine which is unavailable. Less than a request may take: so its
-/// client hears that it has not happened.
-const PUT_OFF_TIME_MAX: Duration = Duration::from_secs(6);
-/// And after which pause.
-const PUT_OFF_PAUSE: Duration = Duration::from_millis(200);
 
 const ROOM_PERMITS: usize = WAITING_BYTES_MAX / ROOM_BYTES_PER_PERMIT;
 
@@ -65,6 +61,8 @@ pub struct UserKeys {
     shared: Arc<Shared>,
     commands: Arc<Commands>,
     room: Arc<Semaphore>,
+    /// For those that are put off.
+    put_off: Arc<Semaphore>,
     rooms: Rooms,
     leadership: Leadership,
     role: Arc<Role>,
@@ -91,8 +89,20 @@ impl UserKeys {
         (owned, assignments): (Arc<Owned>, Assignments),
         (leadership, role, clock): (Leadership, Arc<Role>, Arc<dyn Clock>),
     ) -> UserKeys {
-        let (room, answered) = (room(), Arc::default());
-        UserKeys { shared, commands, room, rooms, leadership, role, clock, owned, assignments, answered }
+        let (room, put_off, answered) = (room(), put_off::room(), Arc::default());
+        UserKeys {
+            shared,
+            commands,
+            room,
+            put_off,
+            rooms,
+            leadership,
+            role,
+            clock,
+            owned,
+            assignments,
+            answered,
+        }
     }
 
     pub(crate) fn room(&self) -> Arc<Semaphore> {
@@ -231,7 +241,7 @@ impl UserKeys {
 
     /// As [`UserKeys::txn`], for who wants to know how large the answer is before it is in memory.
     pub async fn carry_out(&self, mut txn: Txn) -> Result<CarriedOut<'_>, TxnFailure> {
-        let deadline = self.clock.now() + PUT_OFF_TIME_MAX;
+        let mut patience = Patience::from(self.clock.now());
         loop {
             txn = match self.submit(txn).await? {
                 (Answer::Evaluated(mut evaluated), pin) => {
@@ -242,19 +252,8 @@ impl UserKeys {
                 (Answer::PutOff(txn), _) => txn,
             };
             // Boxed: it is rare, and each write would take room for it.
-            Box::pin(self.pause_before_next_try(deadline)).await?;
+            Box::pin(self.pause_before_next_try(&txn, &mut patience)).await?;
         }
-    }
-
-    /// Fails where a transaction that was put off gets no further try. A leader that stops keeps the lead until each is answered.
-    async fn pause_before_next_try(&self, deadline: Duration) -> Result<(), TxnFailure> {
-        let (now, stopping) = (self.clock.now(), self.assignments.leader_stopping());
-        if now >= deadline
-            || before(self.clock.as_ref(), now + PUT_OFF_PAUSE, stopping.begun()).await.is_some()
-        {
-            return Err(TxnFailure::Unavailable(UNAVAILABLE.to_owned()));
-        }
-        Ok(())
     }
 
     /// Sends a transaction to its sequencer, once.

@@ -45,7 +45,7 @@ impl Sequencer {
     }
 
     /// Takes a round back that was certainly not written. Answers the commands that may get through without those that are put off; where
-    /// none is, all fail.
+    /// none is, the others fail.
     pub(super) fn after_refusal(
         &mut self,
         round: Round,
@@ -54,8 +54,11 @@ impl Sequencer {
     ) -> Vec<Command> {
         let mut commands = self.undo(round);
         if !self.put_off(&mut commands, held) {
-            let failure = TxnFailure::Unavailable(reason);
-            commands.drain(..).for_each(|command| command.fail(failure.clone()));
+            // The keys of a lease first: which of them go depends on the commands before, and is not foreseen.
+            let detaches = |command: &Command| matches!(command, Command::DeleteAttached(..));
+            let (any_detaches, failure) = (commands.iter().any(detaches), TxnFailure::Unavailable(reason));
+            let suspects = commands.extract_if(.., |command| detaches(command) || !any_detaches);
+            suspects.for_each(|command| command.fail(failure.clone()));
         }
         commands.retain(|command| !command.is_abandoned());
         commands

@@ -101,7 +101,7 @@ async fn large_reads_of_clients_are_bulk_unless_they_answer_a_transaction() {
 }
 
 /// Tells the test of each batch, which passes when the sender is dropped.
-struct Closed(mpsc::UnboundedSender<(BatchKind, usize, oneshot::Sender<()>)>);
+pub(crate) struct Closed(pub(crate) mpsc::UnboundedSender<(BatchKind, usize, oneshot::Sender<()>)>);
 
 #[async_trait]
 impl Gate for Closed {

@@ -12,10 +12,11 @@ use model::{
     Compare, CompareOperator, CompareTarget, DeleteOp, KeyRange, LeaseId, LeaseTtl, Op, RangeOp,
     ReadRevision, Txn,
 };
-use partition::{ReadFailure, TxnFailure};
+use partition::{ReadFailure, SplitFailure, TxnFailure};
+use tokio::sync::mpsc;
 
 use crate::common::{Machine, forgetful, key, put, put_op, settle, space};
-use crate::turns::narrow;
+use crate::turns::{Closed, narrow};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -142,6 +143,71 @@ async fn a_lease_keeps_its_keys_there_and_fails_nobody_who_shares_the_batch() {
     assert!(matches!(keys.delete_attached(LEASE, 10).await, Err(TxnFailure::Unavailable(_))));
     machine.engine.heal();
     assert_eq!(keys.delete_attached(LEASE, 10).await.map(|step| (step.deleted, step.left)), Ok((1, 0)));
+}
+
+/// Foreseen is that "a" goes with its lease, which is in a part that answers.
+#[tokio::test]
+async fn nor_does_a_lease_whose_next_key_is_there_only_behind_a_deletion_of_the_same_batch() {
+    const LEASE: LeaseId = LeaseId(9);
+    let (machine, _clock) = machine().await;
+    machine.store.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    for name in ["a", "b"] {
+        machine.txn(Txn::only(put_op(name, "1", LEASE))).await.unwrap();
+    }
+    machine.engine.take_down([index_of("b")]);
+    let delete = Op::Delete(DeleteOp { range: KeyRange::single(&key("a")), return_previous: false });
+    let (deleted, detached) =
+        tokio::join!(machine.txn(Txn::only(delete)), machine.store.keys.delete_attached(LEASE, 1));
+    assert!(matches!(detached, Err(TxnFailure::Unavailable(_))), "{detached:?}");
+    deleted.unwrap();
+    assert_eq!(newest(&machine).await, (4, 1));
+}
+
+/// Each keeps its room at the server that has forwarded it.
+#[tokio::test]
+async fn only_so_many_wait_and_so_many_bytes_and_further_ones_fail_at_once() {
+    for (value_bytes, room_for) in [(1, 2048), (1 << 20, 3)] {
+        let (machine, clock) = machine().await;
+        machine.engine.take_down([objects_of("b")]);
+        let value = "v".repeat(value_bytes);
+        for _ in 0..2 {
+            let write = || Box::pin(machine.txn(put("b", &value)));
+            let mut waiting = Vec::from_iter((0..room_for).map(|_| write()));
+            for write in &mut waiting {
+                assert!(waits(write).await);
+            }
+            assert!(!waits(&mut write()).await);
+            clock.advance(SECOND);
+            assert!(waits(&mut waiting[0]).await, "it keeps its room");
+        }
+    }
+}
+
+#[tokio::test]
+async fn what_is_put_off_takes_nothing_of_the_limit_on_writes() {
+    for part in [objects_of("b"), space().log_span(PartitionId::at(0), Slot(0)).into()] {
+        let (machine, clock) = machine().await;
+        machine.engine.take_down([part]);
+        let mut needy = pin!(machine.put("b", "1"));
+        assert!(waits(&mut needy).await);
+        let (gate, asked) = mpsc::unbounded_channel();
+        machine.store.admit_through(Arc::new(Closed(gate)));
+        clock.advance(SECOND);
+        assert!(waits(&mut needy).await);
+        assert!(asked.is_empty());
+    }
+}
+
+/// The clock stands still: a second offer would never be made.
+#[tokio::test]
+async fn a_split_whose_new_log_would_be_there_is_refused_at_once_and_the_partition_goes_on() {
+    let (machine, _clock) = machine().await;
+    machine.engine.take_down([space().log_span(PartitionId::at(2), Slot(0)).into()]);
+    let mut split = pin!(async {
+        assert!(matches!(machine.store.keys.split(key("f")).await, Err(SplitFailure::Unavailable(_))));
+    });
+    assert!(!waits(&mut split).await);
+    assert_eq!(machine.put("g", "1").await.get(), 2);
 }
 
 /// A leader keeps the lead until each write is answered.
