@@ -222,11 +222,15 @@ impl Shared {
         self.read_key(&now, key).await.ok()
     }
 
-    /// Clears orphaned locks from the keys of the batch.
+    /// Clears orphaned locks from the keys of the batch, unless that is about to be refused anyway.
     async fn clear_the_way(&self, batch: &Batch) {
         let mut keys = keys(batch);
         keys.sort_unstable();
-        self.clear_orphans(keys.into_iter().map(alone).collect()).await;
+        tokio::select! {
+            biased;
+            _ = self.transactions.unavailable().wait_for(|spans| batch.needs(spans)), if batch.is_impatient => {}
+            () = self.clear_orphans(keys.into_iter().map(alone).collect()) => {}
+        }
     }
 }
 

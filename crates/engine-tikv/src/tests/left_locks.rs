@@ -59,7 +59,7 @@ async fn leave_orphan(cluster: &Cluster, primary: &Bytes, secondary: &Bytes) {
 }
 
 /// Leaves locks on both keys, of a transaction that was not committed.
-async fn leave_uncommitted(cluster: &Cluster, primary: &Bytes, secondary: &Bytes) {
+pub(super) async fn leave_uncommitted(cluster: &Cluster, primary: &Bytes, secondary: &Bytes) {
     cluster.split(secondary).await;
     cluster.inject("KvCommit", "refuse", primary, 1_000).await;
     let mut txn = transaction(cluster, [primary, secondary]).await;

@@ -5,6 +5,7 @@ use engine::{Batch, CommitError, Engine, KeySpan, ReadError};
 use futures_util::FutureExt;
 
 use super::cluster::{Cluster, batch_of, values};
+use super::left_locks::leave_uncommitted;
 use crate::unavailable::UNAVAILABLE;
 use crate::{Config, TikvEngine};
 
@@ -106,6 +107,17 @@ async fn with_one_region_all_others_of_the_store_are_found_and_none_beside_it() 
     assert!(is_refused(&engine, impatient(&slot, &[&down])).await);
     let spans = engine.shared().transactions.unavailable().wait_for(|spans| spans.contains(&last)).await;
     assert!(spans.contains(&down) && !spans.contains(&foreign));
+}
+
+/// The search would wait for that region, and all reads of the newest for the batch.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_needs_one_does_not_search_for_locks_that_it_has_met_elsewhere() {
+    let cluster = Cluster::with_faults();
+    let ([slot, well, down, behind], engine) = (regions(&cluster).await, cluster.connect().await);
+    leave_uncommitted(&cluster, &well, &behind).await;
+    take_down(&cluster, &down, "notleader").await;
+    assert!(is_refused(&engine, impatient(&slot, &[&well, &down])).await);
+    assert_eq!(cluster.calls("KvScanLock").await, 0);
 }
 
 /// Those of heartbeats and takeovers: nothing can take their place.
