@@ -42,7 +42,7 @@ use crate::config::Config;
 use crate::grpc::paths::is_keyed;
 use crate::metrics::FleetMetrics;
 use crate::tls::TlsConnector;
-pub(crate) use answers::{elsewhere, not_leading, wants_one_round};
+pub(crate) use answers::{elsewhere, is_for_another, not_leading, wants_one_round};
 pub use balance::SplitAbove;
 use feed::Feeds;
 pub use heartbeat::SetAside;

@@ -6,6 +6,7 @@ use tonic::{Code, Status};
 
 use super::store::ServerMetrics;
 use crate::error::EtcdError;
+use crate::peer::is_for_another;
 
 /// A transaction that the partition was given; it counts as pending until this goes. One that is dropped before it has ended
 /// has failed, as in etcd.
@@ -20,9 +21,10 @@ impl Proposal<'_> {
         Proposal { server, failed: true }
     }
 
-    /// Only what the store failed counts as failed, not what a client got wrong.
+    /// Only what the store failed counts as failed, not what a client got wrong, nor what goes on to the owner of its keys.
     pub(crate) fn ended<T>(mut self, outcome: &Result<T, Status>) {
-        self.failed = outcome.as_ref().is_err_and(|status| status.code() == Code::Unavailable);
+        let is_failure = |status: &Status| status.code() == Code::Unavailable && !is_for_another(status);
+        self.failed = outcome.as_ref().is_err_and(is_failure);
     }
 }
 
@@ -59,5 +61,24 @@ impl Drop for Change<'_> {
         if !self.is_determined {
             self.undetermined.inc();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use partition::TxnFailure;
+
+    use super::*;
+    use crate::failure;
+
+    #[test]
+    fn a_transaction_that_meets_a_move_of_its_partition_has_not_failed() {
+        let failed = |failure| {
+            let server = ServerMetrics::default();
+            Proposal::begin(&server).ended::<()>(&Err(failure::txn(failure)));
+            server.proposals_failed.get()
+        };
+        let refused = TxnFailure::Unavailable("TiKV is away".to_owned());
+        assert_eq!([TxnFailure::Elsewhere, TxnFailure::LeaseNotFound, refused].map(failed), [0, 0, 1]);
     }
 }

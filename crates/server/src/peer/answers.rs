@@ -42,6 +42,11 @@ pub(super) fn says_not_leading(headers: &HeaderMap) -> bool {
     headers.contains_key(NOT_LEADING)
 }
 
+/// Whether an error says so.
+pub(crate) fn is_for_another(status: &Status) -> bool {
+    status.metadata().contains_key(NOT_LEADING_NAME)
+}
+
 /// Marks a call as forwarded by a member of this cluster.
 pub(super) fn mark(headers: &mut HeaderMap, cluster_id: u64) {
     headers.insert(CLUSTER_HEADER, HeaderValue::from(cluster_id));
