@@ -23,6 +23,18 @@ groups:
           summary: "{{ $labels.job }} has no servers any more"
           description: "The store is down: look why its pods are not scheduled. This ends by itself six hours after the last
             one went, also if none has come back. Silence it for a job that was removed or renamed on purpose."
+      - alert: OrlopAlone
+        # Nor is any other alert raised by those that are gone.
+        expr: |
+          max by (job) (orlop_members{job=~".*orlop.*"}) == 1
+            and max by (job) (max_over_time(orlop_members{job=~".*orlop.*"}[6h])) > 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has one server left"
+          description: "When that ends, the store is down: look why the other pods are not scheduled. This ends by itself six
+            hours after they went, also if none has come back."
       - alert: OrlopNoLeader
         expr: etcd_server_has_leader{job=~".*orlop.*"} == 0
         for: 30s
@@ -95,6 +107,15 @@ groups:
         annotations:
           summary: "The engine of {{ $labels.instance }} does not take {{ $value | humanizePercentage }} of the batches"
           description: "Writes wait or fail. Embedded: look at the disk. TiKV: look at PD and the stores."
+      - alert: OrlopEngineUnreached
+        expr: orlop_engine_unreached{job=~".*orlop.*"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not reach a part of TiKV which another server does"
+          description: "Reads of values there fail at this server, and it writes nothing. Look at the network between its machine
+            and TiKV's stores: its log names the error. Until that is mended, stop it."
       - alert: OrlopRegionUnavailable
         # TiKV elects within 20 s.
         expr: orlop_engine_unavailable_regions{job=~".*orlop.*"} > 0
@@ -142,7 +163,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no space for new data"
           description: "The disk or the quota is used up. Puts are refused; reads go on, and so do deletions and compaction while a reserve lasts. Make
-            room on the disk, or delete and compact, then disarm the alarm (etcdctl alarm disarm): until then it stays."
+            room on the disk, or delete and compact. If the alarm NOSPACE is raised, disarm it then (etcdctl alarm disarm). On TiKV give
+            that more space, as deleting takes some at first, and restart no server: docs/operating.md, No space."
       - alert: OrlopQuotaNearlyUsed
         expr: |
           etcd_mvcc_db_total_size_in_bytes{job=~".*orlop.*"}
@@ -281,10 +303,11 @@ groups:
           description: "The store grows with each change. kube-apiserver compacts every 5 minutes while it runs; where there
             is none, somebody else has to (etcdctl compact)."
       - alert: OrlopNotReclaimed
+        # A new leader says -1 until it has gone through all logs once.
         expr: |
           orlop_reclaimed_revision{job=~".*orlop.*"} < etcd_debugging_mvcc_compact_revision{job=~".*orlop.*"} offset 1h
             and orlop_reclaimed_revision{job=~".*orlop.*"} < etcd_debugging_mvcc_compact_revision{job=~".*orlop.*"}
-            and etcd_server_is_leader{job=~".*orlop.*"} == 1
+            and min_over_time(etcd_server_is_leader{job=~".*orlop.*"}[1h]) == 1
         for: 10m
         labels:
           severity: warning
@@ -301,6 +324,15 @@ groups:
           summary: "{{ $labels.instance }} cannot have its engine give space back"
           description: "TiKV keeps all old versions meanwhile, and fills up. The log says why (old versions were not given up): one
             region without a leader, anywhere in the cluster, is enough."
+      - alert: OrlopSafePointBehind
+        expr: orlop_engine_safe_point_lag_seconds{job=~".*orlop.*"} > 2 * 3600
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "TiKV keeps old versions for hours longer than {{ $labels.job }} needs them"
+          description: "It fills up meanwhile. The leader's log names who holds the safe point (held_by). With --tikv-gc hold it
+            is for another user of the cluster to collect, and that does not, or keeps them so long on purpose."
       - alert: OrlopFilesNearlyUsed
         expr: process_open_fds{job=~".*orlop.*"} / process_max_fds{job=~".*orlop.*"} > 0.8
         for: 10m

@@ -234,14 +234,15 @@ func TestAServerThatHasLongFollowedIsNoAlertWhenItLeads(t *testing.T) {
 func TestCompactionsThatAreNotCarriedOutAreAnAlertOfTheLeader(t *testing.T) {
 	const minutes = 121
 	for _, test := range []struct {
-		stuckAt int
-		leads   float64
-		fires   bool
-	}{{30, 1, true}, {110, 1, false}, {-1, 0, false}} {
+		stuckAt, leadsFrom int
+		fires              bool
+	}{{30, 0, true}, {110, 0, false}, {-1, minutes, false}, {-1, 100, false}, {-1, 50, true}} {
 		var has scraped
 		has.gauge("etcd_debugging_mvcc_compact_revision", minutes, func(minute int) float64 { return float64(minute) })
 		has.gauge("orlop_reclaimed_revision", minutes, func(minute int) float64 { return float64(min(minute, test.stuckAt)) })
-		has.gauge("etcd_server_is_leader", minutes, func(int) float64 { return test.leads })
+		has.gauge("etcd_server_is_leader", minutes, func(minute int) float64 {
+			return float64(min(max(minute+1-test.leadsFrom, 0), 1))
+		})
 		if has.fires(t, alert(t, "OrlopNotReclaimed"), begin.Add(2*time.Hour)) != test.fires {
 			t.Errorf("%+v: OrlopNotReclaimed fires: %v", test, !test.fires)
 		}
@@ -274,6 +275,9 @@ func TestWhatOneSeriesAloneTellsIsAnAlert(t *testing.T) {
 	}{
 		{"the last pod has gone", "OrlopGone", "up", nil, 10, steady(1), true},
 		{"a pod is there", "OrlopGone", "up", nil, at + 1, steady(1), false},
+		{"two of three have gone", "OrlopAlone", "orlop_members", nil, at + 1, func(minute int) float64 { return float64(3 - 2*min(minute, 1)) }, true},
+		{"one of three has", "OrlopAlone", "orlop_members", nil, at + 1, func(minute int) float64 { return float64(3 - min(minute, 1)) }, false},
+		{"there never was another", "OrlopAlone", "orlop_members", nil, at + 1, steady(1), false},
 		{"a term every minute", "OrlopLeaderChanges", "orlop_leader_term", nil, at + 1, every(1), true},
 		{"a term every ten minutes", "OrlopLeaderChanges", "orlop_leader_term", nil, at + 1, every(10), false},
 		{"a server that has just heard of its first leader", "OrlopLeaderChanges", "orlop_leader_term", nil, at + 1,
@@ -282,6 +286,10 @@ func TestWhatOneSeriesAloneTellsIsAnAlert(t *testing.T) {
 		{"calls that work", "OrlopDataDamaged", "grpc_server_handled_total", []string{"grpc_code", "OK"}, at + 1, every(5), false},
 		{"no collection works", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(1), true},
 		{"one has failed", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(20), false},
+		{"somebody holds the safe point", "OrlopSafePointBehind", "orlop_engine_safe_point_lag_seconds", nil, at + 1, steady(3 * 3600), true},
+		{"a long read does", "OrlopSafePointBehind", "orlop_engine_safe_point_lag_seconds", nil, at + 1, steady(1800), false},
+		{"a store is not reached", "OrlopEngineUnreached", "orlop_engine_unreached", nil, at + 1, steady(1), true},
+		{"all are", "OrlopEngineUnreached", "orlop_engine_unreached", nil, at + 1, steady(0), false},
 		{"a disk that hangs", "OrlopEngineHangs", "orlop_engine_silence_seconds", nil, at + 1, steady(90), true},
 		{"a slow commit", "OrlopEngineHangs", "orlop_engine_silence_seconds", nil, at + 1, steady(3), false},
 		{"a region that is down", "OrlopRegionUnavailable", "orlop_engine_unavailable_regions", nil, at + 1, steady(1), true},

@@ -196,7 +196,7 @@ impl Engine for EmbeddedEngine {
 
     fn usage(&self) -> Usage {
         let (total_bytes, live_bytes) = self.shared.state.read().usage();
-        Usage { total_bytes, live_bytes, is_estimate: false }
+        Usage { total_bytes, live_bytes, ..Usage::default() }
     }
 
     async fn reclaim(&self) -> Result<(), ReadError> {

@@ -41,7 +41,7 @@ impl ReadOnlyEngine {
     /// What the directory occupies, and how much of that a view shows.
     pub fn usage(&self) -> Usage {
         let (total_bytes, live_bytes) = self.shared.state.read().usage();
-        Usage { total_bytes, live_bytes, is_estimate: false }
+        Usage { total_bytes, live_bytes, ..Usage::default() }
     }
 
     /// A view of everything in the directory.

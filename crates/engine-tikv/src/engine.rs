@@ -15,7 +15,7 @@ use crate::config::{Config, ConfigError};
 use crate::gc::{Collected, interval};
 use crate::limits::{BACKGROUND_RECORDS, TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX};
 use crate::pd::Pd;
-use crate::shared::{Shared, earlier, numbered};
+use crate::shared::{Shared, age, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
 use crate::standstill::{OnStandstill, Watch};
 use crate::transaction::Lane;
@@ -222,7 +222,8 @@ impl Engine for TikvEngine {
     /// an engine that [keeps up](TikvEngine::keep_up).
     fn usage(&self) -> Usage {
         let bytes = self.shared.size_bytes.load(Ordering::Relaxed);
-        Usage { total_bytes: bytes, live_bytes: bytes, is_estimate: true }
+        let overdue = Duration::from_secs(self.shared.overdue_secs.load(Ordering::Relaxed));
+        Usage { total_bytes: bytes, live_bytes: bytes, is_estimate: true, overdue }
     }
 
     /// Moves the cluster's safe point as far as it may go: see [`TikvEngine::advance_gc`]. TiKV gives the space back by
@@ -230,7 +231,12 @@ impl Engine for TikvEngine {
     async fn reclaim(&self) -> Result<(), ReadError> {
         self.check_open()?;
         let now = self.shared.timestamp().await.map_err(ReadError::Unavailable)?;
-        self.shared.collect(&earlier(&now, self.shared.config.gc_lifetime)).await.map(drop)
+        let wanted = earlier(&now, self.shared.config.gc_lifetime);
+        self.shared.collect(&wanted).await?;
+        // Whoever collects, and whoever keeps that one from it.
+        let reached = self.shared.ask_pd("how far it has collected", || self.shared.pd.safe_point()).await?;
+        self.shared.overdue_secs.store(age(&numbered(reached), &wanted).as_secs(), Ordering::Relaxed);
+        Ok(())
     }
 
     async fn close(&self) {

@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     pub(crate) slow_scans: Semaphore,
     /// What PD has last said of the [size](crate::size) of the store; 0 before.
     pub(crate) size_bytes: AtomicU64,
+    /// See [`engine::Usage::overdue`].
+    pub(crate) overdue_secs: AtomicU64,
     closed: AtomicBool,
 }
 
@@ -59,6 +61,7 @@ impl Shared {
             unreached: Unreached::default(),
             slow_scans: Semaphore::new(SLOW_SCANS_MAX),
             size_bytes: AtomicU64::new(0),
+            overdue_secs: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }
     }

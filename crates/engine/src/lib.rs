@@ -222,6 +222,9 @@ pub struct Usage {
     pub live_bytes: u64,
     /// The engine has this from others, who take minutes to notice a change and count all as live. Both are 0 until they have said.
     pub is_estimate: bool,
+    /// For how much longer than they are needed old versions were still kept behind the last [`Engine::reclaim`], because of others
+    /// who use the same storage.
+    pub overdue: Duration,
 }
 
 impl Usage {

@@ -38,6 +38,7 @@ async fn a_server_that_does_not_reach_a_store_which_the_leader_does_is_not_ready
         KvClient::new(channel.clone()).range(read.clone()).await.unwrap_err();
     }
     other.program.log_line("Until then it is not ready");
+    assert_eq!([&leader, &other].map(|member| member.metric("orlop_engine_unreached")), [Some(0), Some(1)]);
     assert_eq!(http(&other.address, "/livez").0, 200);
     // From now on the leader answers no probe in time. Two reads in vain take longer than a comparison.
     cluster.admin(&format!("/stop?region={region}"));
@@ -48,6 +49,7 @@ async fn a_server_that_does_not_reach_a_store_which_the_leader_does_is_not_ready
     cluster.admin(&format!("/transfer?region={region}"));
     other.program.log_line("reaches that part of TiKV again");
     other.ready().await;
+    assert_eq!(other.metric("orlop_engine_unreached"), Some(0));
     assert_eq!(get(&channel, "key").await.as_deref(), Some("1"));
 }
 

@@ -8,7 +8,7 @@ use engine::{Batch, Engine};
 use tikv_client::TimestampExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of, values};
-use crate::{Collecting, Config, service_of};
+use crate::{Collecting, Config, TikvEngine, service_of};
 
 const LIFETIME: Duration = Duration::from_secs(100);
 
@@ -171,4 +171,22 @@ async fn other_stores_on_the_cluster_keep_what_they_need() {
     let now = short.shared().timestamp().await.unwrap();
     let kept = crate::shared::age(&crate::shared::numbered(collected.safe_point), &now);
     assert!(kept > Duration::from_secs(590), "{kept:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn it_is_told_how_long_old_versions_are_overdue_that_another_holds_or_nobody_collects() {
+    let Some(cluster) = Cluster::with_own_clock() else { return };
+    let collects = cluster.connect_with(config(&cluster)).await;
+    let holds = cluster.connect_with(Config { collecting: Collecting::Elsewhere, ..config(&cluster) }).await;
+    let hours_overdue = async |engine: &TikvEngine| {
+        engine.reclaim().await.unwrap();
+        engine.usage().overdue.as_secs() / 3_600
+    };
+    assert_eq!([hours_overdue(&collects).await, hours_overdue(&holds).await], [0, 0]);
+    let (pd, old) = (&collects.shared().pd, collects.shared().timestamp().await.unwrap().version());
+    pd.hold_safe_point("backup", old, None).await.unwrap();
+    cluster.admin("/advance?ms=9000000").await;
+    assert_eq!([hours_overdue(&holds).await, hours_overdue(&collects).await], [2, 2]);
+    pd.hold_safe_point("backup", old, Some(Duration::ZERO)).await.unwrap();
+    assert_eq!([hours_overdue(&collects).await, hours_overdue(&holds).await], [0, 0]);
 }

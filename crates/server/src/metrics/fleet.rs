@@ -27,6 +27,7 @@ pub(crate) struct FleetMetrics {
     pub(super) batches_waiting: Gauge,
     pub(super) delay_secs: Gauge<f64, AtomicU64>,
     pub(super) straggler: Gauge,
+    pub(super) engine_unreached: Gauge,
     /// Questions to the leader that it has not answered.
     pub(crate) questions_failed: Counter,
     /// Times that the log was read because the leader's stream did not have what was missing.
@@ -71,6 +72,7 @@ impl FleetMetrics {
             batches_waiting: Gauge::default(),
             delay_secs: Gauge::default(),
             straggler: Gauge::default(),
+            engine_unreached: Gauge::default(),
             questions_failed: Counter::default(),
             log_reads: Counter::default(),
             heartbeats_failed: Counter::default(),
@@ -101,6 +103,11 @@ impl FleetMetrics {
                 "straggler",
                 "1 while the leader takes this server to be far slower than the others",
                 &metrics.straggler,
+            ),
+            (
+                "engine_unreached",
+                "1 while this server does not reach a part of TiKV which another one does",
+                &metrics.engine_unreached,
             ),
             (
                 "batches_waiting",

@@ -40,7 +40,8 @@ impl PublishedMetrics {
         let sizes = || Histogram::of_numbers(1, 4, 7);
         let txns = Family::<OfPartition, Histogram>::new_with_constructor(sizes);
         let events = Family::<OfPartition, Histogram>::new_with_constructor(sizes);
-        let help = "Revisions in a published batch: transactions that changed something and shared a commit";
+        let help = "Revisions in a published batch: transactions that changed something and became visible together. With \
+                    several partitions on TiKV these may be of several commits";
         registry.register("orlop_partition_batch_revisions", help, txns.clone());
         let help = "Events in a published batch: keys put or deleted";
         registry.register("orlop_partition_batch_events", help, events.clone());

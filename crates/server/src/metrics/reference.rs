@@ -33,7 +33,8 @@ const TAIL: &str = "
   `etcd_server_health_success`, `etcd_server_health_failures`, and those of Go's runtime.
 - With `--engine memory` or `tikv` the `etcd_disk_wal_` and `etcd_disk_backend_commit_` series stay empty: they are the
   embedded engine's. `orlop_engine_` is the same for each.
-- A call that is forwarded is counted where the client made it, and not by the leader as well.
+- A call that is forwarded is counted where the client made it, and not by the leader as well. But `etcd_server_proposals_*`, and the
+  puts, deletes and transactions of `etcd_mvcc_`, count at the server that carries it out.
 - There is no resolved lag of a single partition: what is published is resolved in all of them.
 ";
 

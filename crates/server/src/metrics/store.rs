@@ -29,6 +29,7 @@ pub(crate) struct ServerMetrics {
     quota_bytes: UnsignedGauge,
     engine_silence_secs: UnsignedGauge,
     unavailable_regions: UnsignedGauge,
+    overdue_secs: UnsignedGauge,
     total_bytes: UnsignedGauge,
     live_bytes: UnsignedGauge,
     keys: Gauge,
@@ -104,7 +105,8 @@ impl ServerMetrics {
         }
         let help = "How often another server has begun to lead since this one was first asked for it; 0 with one process";
         registry.register("etcd_server_leader_changes_seen", help, server.leader_changes.clone());
-        let help = "Transactions that failed or timed out, for whatever reason of the store, or that their clients gave up";
+        let help = "Transactions of this server's partitions that failed or timed out, for whatever reason of the store, or that their \
+                    clients gave up";
         registry.register("etcd_server_proposals_failed", help, server.proposals_failed.clone());
         let help = "The newest compacted revision below which this server has deleted what was freed; -1 for none, and unless it leads";
         registry.register("orlop_reclaimed_revision", help, server.reclaimed_revision.clone());
@@ -112,6 +114,9 @@ impl ServerMetrics {
         registry.register("orlop_engine_silence_seconds", help, server.engine_silence_secs.clone());
         let help = "Regions of TiKV that this server has found not to answer: writes that need them wait, and others go on";
         registry.register("orlop_engine_unavailable_regions", help, server.unavailable_regions.clone());
+        let help = "How far TiKV's safe point was behind --tikv-gc-lifetime when this server, which leads, last looked: somebody holds it, \
+                    or nobody collects";
+        registry.register("orlop_engine_safe_point_lag_seconds", help, server.overdue_secs.clone());
         let help = "1 for the version of etcd's API that is served";
         registry.register("etcd_server_version", help, server.version.clone());
         registry.register("etcd_server_id", "1 for the id of this member", server.id.clone());
@@ -182,6 +187,8 @@ impl ServerMetrics {
         self.total_bytes.set(usage.total_bytes);
         self.live_bytes.set(usage.live_bytes);
         let leads = *backend.store.leading().borrow();
+        // Only the leader looks again.
+        self.overdue_secs.set(if leads { usage.overdue.as_secs() } else { 0 });
         for partition in [SYSTEM_PARTITION, USER_PARTITION] {
             self.owned.get_or_create(&partition).set(leads.into());
         }
@@ -212,6 +219,7 @@ impl FleetMetrics {
         self.write_limit.set(peers.throttle.limit().unwrap_or(0));
         self.delay_secs.set(peers.delay.lock().map_or(0.0, |delay| delay.lasting.as_secs_f64()));
         self.straggler.set(peers.stragglers.lock().contains(&peers.own.name).into());
+        self.engine_unreached.set(peers.engine_unreached.borrow().is_some().into());
         let (calls, bytes) = peers.backlog.calls_and_bytes();
         self.forwarding_calls.set(signed(calls));
         self.forwarding_bytes.set(signed(bytes));
