@@ -118,6 +118,8 @@ async fn what_cannot_be_done_is_refused_with_the_reason() {
     assert!(nobody.contains("no server that can own partitions is called \"elsewhere\""), "{nobody}");
     let nothing = failed(&partition(&address, &["move", "7", "elsewhere"]));
     assert!(nothing.contains("there is no partition 7"), "{nothing}");
+    let refused = partition(&address, &["split", ""]);
+    assert!(text(&refused.stderr).contains("a key has at least one byte"), "{refused:?}");
     for wrong in [&["split", ""][..], &["split", "\\n"], &["move", "0", "a"], &["split"], &["shrink"]] {
         let refused = partition(&address, wrong);
         assert_eq!((refused.status.code(), text(&refused.stdout)), (Some(64), ""), "{wrong:?}");

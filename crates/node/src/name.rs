@@ -57,6 +57,7 @@ mod tests {
         if cfg!(feature = "tikv") {
             let on_tikv = |seed| named(&["--engine=tikv", "--pd-endpoints=pd:1"], seed);
             assert!(on_tikv(1) == on_tikv(1) && on_tikv(1) != on_tikv(2), "{}", on_tikv(1));
+            assert!(on_tikv(1).starts_with(&format!("{}-", machine())), "{}", on_tikv(1));
             assert_eq!(named(&["--engine=tikv", "--pd-endpoints=pd:1", "--name=a"], 1), "a");
         }
     }

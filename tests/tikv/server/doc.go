@@ -5,7 +5,7 @@
 // What client-go's store leaves out, and a client of the real TiKV relies on, is added here: see read.go, write.go and
 // lock.go. What it cannot show:
 //   - Raft and replicas: each key is held once, and a store that stops loses nothing;
-//   - one-phase and async commit: both are declined, as TiKV may do at any time;
+//   - one-phase and async commit: a prewrite that asks for either fails;
 //   - a request whose key lies outside its region gets an Internal error where TiKV answers KeyNotInRegion;
 //   - ServerIsBusy comes by injection alone;
 //   - what garbage collection costs: it goes through all records at once, and every other request waits meanwhile;

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/pingcap/kvproto/pkg/errorpb"
@@ -9,7 +10,7 @@ import (
 	"github.com/tikv/client-go/v2/tikvrpc"
 )
 
-// KvPrewrite writes locks. A one-phase or async commit is declined, which a response with no timestamps says.
+// KvPrewrite writes locks. It refuses what a real TiKV would treat otherwise, so that no test passes with it.
 func (s *store) KvPrewrite(ctx context.Context, r *kvrpcpb.PrewriteRequest) (*kvrpcpb.PrewriteResponse, error) {
 	seen := make(map[string]bool, len(r.Mutations))
 	for _, mutation := range r.Mutations {
@@ -18,12 +19,13 @@ func (s *store) KvPrewrite(ctx context.Context, r *kvrpcpb.PrewriteRequest) (*kv
 		}
 		seen[string(mutation.Key)] = true
 	}
-	request := *r
-	request.TryOnePc, request.UseAsyncCommit = false, false
+	if r.TryOnePc || r.UseAsyncCommit {
+		return nil, errors.New("a prewrite asks for a one-phase or async commit, which a real TiKV would carry out")
+	}
 	locked := &s.cluster.locked
 	locked.mu.Lock()
 	defer locked.mu.Unlock()
-	response, err := send[kvrpcpb.PrewriteResponse](ctx, s, tikvrpc.CmdPrewrite, &request, r.Context)
+	response, err := send[kvrpcpb.PrewriteResponse](ctx, s, tikvrpc.CmdPrewrite, r, r.Context)
 	if err == nil && response.RegionError == nil && len(response.Errors) == 0 {
 		s.cluster.sizes.add(r.Context.GetRegionId(), r.Mutations)
 		for _, mutation := range r.Mutations {

@@ -263,7 +263,7 @@ async fn a_commit_is_plainly_two_phase() {
     let mut batch = Batch::new();
     batch.insert(cluster.key("slot"), "1");
     assert_eq!(engine.commit(batch).await, Ok(()));
-    // One-phase has no commit request, and an async one would be sent after the answer.
+    // The server for tests refuses a prewrite that asks for anything else.
     assert_eq!((cluster.calls("KvPrewrite").await, cluster.calls("KvCommit").await), (1, 1));
 }
 

@@ -265,6 +265,16 @@ fn a_store_on_tikv_has_the_partitions_of_kubernetes_unless_others_are_chosen() {
 }
 
 #[test]
+fn what_a_large_cluster_writes_most_has_partitions_of_its_own() {
+    let map = args("--initial-partition-splits=kubernetes").config().initial_partitions();
+    let place = |key: &str| map.place_of(format!("/registry/{key}").as_bytes());
+    let busy = ["events/default/a.1", "leases/kube-node-lease/node-1", "minions/node-1", "pods/default/a"];
+    assert_eq!(busy.map(place), [1, 3, 5, 7]);
+    let others = ["endpointslices/a/b", "jobs/a/b", "limitranges/a/b", "namespaces/a", "podtemplates/a/b"];
+    assert_eq!(others.map(place), [0, 2, 4, 6, 8]);
+}
+
+#[test]
 fn between_servers_tls_is_for_both_sides_or_not_at_all() {
     let on_tikv = |more: &str| args(&format!("--engine=tikv --pd-endpoints=pd:1 {more}"));
     let all = "--peer-cert-file=/c --peer-key-file=/k --peer-trusted-ca-file=/a";
