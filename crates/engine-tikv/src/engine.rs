@@ -134,6 +134,7 @@ impl Engine for TikvEngine {
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.check_open()?;
+        self.shared.await_regions_of(keys).await?;
         self.shared.readers.carry_out(get_unchanging(self.shared.clone(), keys.to_vec(), Lane::Normal)).await
     }
 
@@ -149,6 +150,8 @@ impl Engine for TikvEngine {
 
     async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.check_open()?;
+        // Before its turn, which it would keep from others.
+        self.shared.await_regions_of(keys).await?;
         let (shared, size) = (self.shared.clone(), (keys.len(), bytes));
         let read = get_unchanging(shared.clone(), keys.to_vec(), Lane::Bulk);
         self.shared

@@ -11,7 +11,7 @@ use tikv_client::{
 
 use crate::cursor::alone;
 use crate::error::{is_about_locks, is_too_large, text};
-use crate::limits::READ_TIME_MAX;
+use crate::limits::{READ_TIME_MAX, TRY_TIME_MAX};
 use crate::shared::Shared;
 use crate::transaction::{Lane, Records};
 use crate::young_locks::read_patiently;
@@ -70,7 +70,14 @@ impl Shared {
         keys: &[Bytes],
         lane: Lane,
     ) -> Result<Records, Failed> {
-        let read = || self.transactions.read(self.client.now(), at, keys, lane);
+        let suspects_from = self.config.clock.now() + TRY_TIME_MAX;
+        let read = || {
+            if self.config.clock.now() >= suspects_from {
+                // Nothing else would tell a server that writes nothing there.
+                self.transactions.unavailable().suspect_more();
+            }
+            self.transactions.read(self.client.now(), at, keys, lane)
+        };
         let records = self.again_while_it_helps(|| keys.iter().map(|key| alone(key)).collect(), read).await?;
         self.portion.seen(records.len(), records.iter().map(|(key, value)| key.len() + value.len()).sum());
         Ok(records)

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{KeySpan, UnavailableSpans};
+use engine::{KeySpan, ReadError, UnavailableSpans};
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use tokio::sync::{Notify, Semaphore, watch};
 use tracing::{info, warn};
@@ -17,8 +17,8 @@ use tracing::{info, warn};
 use crate::cursor::is_empty;
 use crate::error::text;
 use crate::limits::{
-    LOOK_AFTER, LOOKING_COMMITS_MAX, PROBE_PAUSE, PROBES_AT_ONCE_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX,
-    SURVEY_PAUSE, SURVEYED_REGIONS_MAX, TRY_TIME_MAX, UNAVAILABLE_REGIONS_MAX,
+    LOOK_AFTER, LOOKING_COMMITS_MAX, PROBE_PAUSE, PROBES_AT_ONCE_MAX, READ_TIME_MAX, REGIONS_PER_ASK,
+    REQUEST_TIME_MAX, SURVEY_PAUSE, SURVEYED_REGIONS_MAX, TRY_TIME_MAX, UNAVAILABLE_REGIONS_MAX,
 };
 use crate::pd::Located;
 use crate::shared::Shared;
@@ -32,8 +32,8 @@ pub(crate) struct Unavailable {
     regions: watch::Sender<HashMap<u64, Region>>,
     /// A permit for each commit or read that is looking.
     looking: Semaphore,
-    /// Told when one of them has found something.
-    found: Notify,
+    /// See [`Unavailable::suspect_more`].
+    suspected: Notify,
 }
 
 #[derive(Clone)]
@@ -56,7 +56,7 @@ impl Unavailable {
         Unavailable {
             regions: watch::Sender::default(),
             looking: Semaphore::new(LOOKING_COMMITS_MAX),
-            found: Notify::new(),
+            suspected: Notify::new(),
         }
     }
 
@@ -75,6 +75,11 @@ impl Unavailable {
             // The sender lives as long as this does.
             let _ = changes.changed().await;
         }
+    }
+
+    /// Has all regions of the store asked, soon.
+    pub(crate) fn suspect_more(&self) {
+        self.suspected.notify_one();
     }
 
     /// All at once: who leaves out what needs them is not to meet the next one.
@@ -107,10 +112,23 @@ impl Shared {
                 let look =
                     async { self.find_silent(self.regions_of(keys()).await, PROBES_AT_ONCE_MAX).await };
                 if Box::pin(look).await {
-                    unavailable.found.notify_one();
+                    unavailable.suspect_more();
                 }
             }
         }
+    }
+
+    /// Before a read of these `keys`: waits while one of them is unavailable, for as long as a read tries. One probe asks for all such
+    /// reads, each of which would ask PD for the region several times a second.
+    pub(crate) async fn await_regions_of(&self, keys: &[Bytes]) -> Result<(), ReadError> {
+        let unavailable = self.transactions.unavailable();
+        let are_there = |spans: &UnavailableSpans| !spans.contains_any(keys);
+        if are_there(&unavailable.spans()) {
+            return Ok(());
+        }
+        // Boxed: it is rare.
+        let waited = Box::pin(self.tries(READ_TIME_MAX).run(unavailable.wait_for(are_there))).await;
+        waited.map(drop).map_err(|_| ReadError::Unavailable(UNAVAILABLE.to_owned()))
     }
 
     /// Those of the regions that do not answer are unavailable from now on. Whether there are any.
@@ -200,12 +218,12 @@ pub(crate) async fn await_answers(shared: Arc<Shared>) {
     }
 }
 
-/// Asks all regions of the store whenever a commit has found one: they fail by the hundred, with their store, and each that is found
+/// Asks all regions of the store whenever a commit has found one, or a read of keys has tried for long: they fail by the hundred, with their store, and each that is found
 /// by a commit holds everybody up.
 pub(crate) async fn survey(shared: Arc<Shared>) {
     let Some(records) = &shared.config.records else { return };
     loop {
-        shared.transactions.unavailable().found.notified().await;
+        shared.transactions.unavailable().suspected.notified().await;
         if shared.closed().is_some() {
             return;
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use base::{BeginOnDrop, Clock, Random, Shutdown, Supervisor, before};
 use engine::{Engine, ReadError};
 use futures_util::future::OptionFuture;
-use model::{ReadRevision, Revision};
+use model::{KeyRange, ReadRevision, Revision};
 use partition::{ReadFailure, Store, View};
 use proto::etcdserverpb::ResponseHeader;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -73,6 +73,28 @@ impl Backend {
                 }
             },
         }
+    }
+
+    /// Has a read `take` its turn. Where a part of the `values` that it may read is [unavailable](Engine::unavailable) by then, it gives
+    /// that back and [waits among the like](Turns::doubtful) first: they leave turns for all others (ADR 0054).
+    pub(crate) async fn begin_read<'a, F>(
+        &self,
+        extensions: &'a Extensions,
+        values: Option<&KeyRange>,
+        take: impl Fn() -> F,
+    ) -> Result<[Option<SemaphorePermit<'a>>; 2], Status>
+    where
+        F: Future<Output = Result<Option<SemaphorePermit<'a>>, Status>>,
+    {
+        let (turn, unavailable) = (take().await?, self.engine.unavailable());
+        let is_doubtful = |range: &KeyRange| {
+            !unavailable.is_empty() && unavailable.overlaps(&self.config.key_space.object_span(range).into())
+        };
+        let Some(turns) = Turns::of(extensions).filter(|_| values.is_some_and(is_doubtful)) else {
+            return Ok([turn, None]);
+        };
+        drop(turn);
+        Ok([Some(turns.doubtful().await), take().await?])
     }
 
     /// Waits for the turn of a call that goes over many keys, and for its client to have room: see [`Caller::begin_list`]. What another

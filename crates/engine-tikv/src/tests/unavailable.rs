@@ -6,6 +6,7 @@ use futures_util::FutureExt;
 
 use super::cluster::{Cluster, batch_of, values};
 use super::left_locks::leave_uncommitted;
+use crate::limits::LONG_READS_BYTES_MAX;
 use crate::unavailable::UNAVAILABLE;
 use crate::{Config, TikvEngine};
 
@@ -118,6 +119,31 @@ async fn a_batch_that_needs_one_does_not_search_for_locks_that_it_has_met_elsewh
     take_down(&cluster, &down, "notleader").await;
     assert!(is_refused(&engine, impatient(&slot, &[&well, &down])).await);
     assert_eq!(cluster.calls("KvScanLock").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_that_try_for_long_find_them_and_then_wait_for_them_without_asking() {
+    let cluster = Cluster::with_faults();
+    let [slot, well, down, behind] = regions(&cluster).await;
+    cluster.connect().await.commit(impatient(&slot, &[&well, &down])).await.unwrap();
+    let records = Some(KeySpan { start: slot, end: Some(behind) });
+    let engine = cluster.connect_with(Config { records, ..cluster.config() }).await;
+    take_down(&cluster, &down, "notleader").await;
+    let [well, down] = [well, down].map(|key| [key.clone(), key]);
+    engine.get_many(&down).await.unwrap_err();
+    engine.shared().transactions.unavailable().wait_for(|spans| spans.contains(&down[0])).await;
+
+    let refused = Err(ReadError::Unavailable(UNAVAILABLE.to_owned()));
+    let large = |keys| engine.get_bulk(keys, LONG_READS_BYTES_MAX);
+    assert_eq!(tokio::join!(engine.get_many(&down), large(&down)), (refused.clone(), refused));
+    let mut waiting = large(&down);
+    assert_eq!((&mut waiting).now_or_never(), None);
+    let values = Ok(vec![Some("value".into()); 2]);
+    assert_eq!(large(&well).await, values);
+    cluster.admin("/clear").await;
+    // Its time does not count as long as it is not polled.
+    until_only(&engine, 0).await;
+    assert_eq!(waiting.await, values);
 }
 
 /// Those of heartbeats and takeovers: nothing can take their place.

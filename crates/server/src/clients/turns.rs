@@ -17,6 +17,8 @@ use super::Caller;
 pub(super) const UNLIMITED_READS_MAX: usize = 32;
 /// And pages of lists: far more than a kube-apiserver asks for at a time.
 const PAGE_READS_MAX: usize = 256;
+/// Of both, those of ranges with a region that is known not to answer. Each may keep its turn for 10 s and more.
+const DOUBTFUL_READS_MAX: usize = UNLIMITED_READS_MAX / 2;
 /// And pieces of its streams that are read before they are asked for. Nobody waits for these turns: a stream without them is only slower.
 const PIECES_AHEAD_MAX: usize = 32;
 /// An answer with fewer bytes of values is made without a turn.
@@ -32,6 +34,7 @@ const OPERATIONS_MAX: u32 = 1 << 19;
 pub(crate) struct Turns {
     unlimited_reads: Semaphore,
     page_reads: Semaphore,
+    doubtful_reads: Semaphore,
     pieces_ahead: Arc<Semaphore>,
     /// A permit for each byte.
     large_answers: Arc<Semaphore>,
@@ -51,6 +54,7 @@ impl Default for Turns {
         Turns {
             unlimited_reads: Semaphore::new(UNLIMITED_READS_MAX),
             page_reads: Semaphore::new(PAGE_READS_MAX),
+            doubtful_reads: Semaphore::new(DOUBTFUL_READS_MAX),
             pieces_ahead: Arc::new(Semaphore::new(PIECES_AHEAD_MAX)),
             large_answers: Arc::new(Semaphore::new(LARGE_ANSWERS_BYTES_MAX as usize)),
             operations: Semaphore::new(OPERATIONS_MAX as usize),
@@ -77,6 +81,11 @@ impl Turns {
     pub(crate) async fn list(&self, is_page: bool) -> SemaphorePermit<'_> {
         let turns = if is_page { &self.page_reads } else { &self.unlimited_reads };
         turns.acquire().await.expect("nobody closes it")
+    }
+
+    /// Waits until a read that may get stuck can ask for [its turn](Turns::list).
+    pub(crate) async fn doubtful(&self) -> SemaphorePermit<'_> {
+        self.doubtful_reads.acquire().await.expect("nobody closes it")
     }
 
     /// The turn to read a piece of a stream ahead and to keep it, if one is free.

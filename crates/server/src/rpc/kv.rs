@@ -58,7 +58,9 @@ impl KvService {
         if !op.range.is_single() || op.revision != ReadRevision::Latest {
             own_task().await;
             // A count holds no more than a page does.
-            _turn = backend.begin_list(&extensions, !is_list(&op) || is_page(&op)).await?;
+            let take = || backend.begin_list(&extensions, !is_list(&op) || is_page(&op));
+            let values = (!op.keys_only && !op.count_only).then_some(&op.range);
+            _turn = Some(backend.begin_read(&extensions, values, take).await?);
         }
         backend.metrics.mvcc.ranges.inc();
         match read(backend, &op, serializable, Turns::of(&extensions)).await? {

@@ -77,7 +77,8 @@ impl Pieces {
         // That goes on also when the client stops taking: it holds a turn, and the revision.
         let in_turn = async move {
             let extensions = self.extensions.clone();
-            let _turn = wait(&self.backend, &extensions, self.cursor.is_at_start()).await?;
+            let take = || wait(&self.backend, &extensions, self.cursor.is_at_start());
+            let _turn = self.backend.begin_read(&extensions, self.cursor.values_ahead(), take).await?;
             self.begin_more().await.map_err(failure::read)
         };
         let mut pieces = in_own_task(in_turn).await.map_err(stopped)??;

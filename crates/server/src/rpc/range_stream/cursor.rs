@@ -92,6 +92,11 @@ impl Cursor {
         self.rest.is_none()
     }
 
+    /// The keys whose values may still be read.
+    pub(super) fn values_ahead(&self) -> Option<&KeyRange> {
+        self.rest.as_ref().filter(|_| !self.keys_only && !self.count_only)
+    }
+
     /// The next piece with its values.
     pub(crate) async fn read(&mut self) -> Result<RangeResponse, ReadFailure> {
         let (before, mut tries) = (self.clone(), 0);

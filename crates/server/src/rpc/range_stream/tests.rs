@@ -9,14 +9,18 @@ use layout::KeySpace;
 use model::{DeleteOp, Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, ReadRevision, Revision, Txn};
 use partition::{Authority, Confirmed, NotConfirmed, Presence, Settings, Store, World};
 use prometheus_client::registry::Registry;
+use proto::etcdserverpb::RangeRequest;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::coop::unconstrained;
+use tonic::Request;
+use tonic::metadata::MetadataMap;
 use watch::History;
 
 use super::*;
 use crate::clients::{Clients, ROOM_AGAIN_AFTER};
 use crate::config::{ClientLimits, Config};
 use crate::metrics::Metrics;
+use crate::rpc::kv::KvService;
 use crate::server::{Parts, Server};
 use crate::watch::PartitionHistory;
 
@@ -217,7 +221,7 @@ async fn what_is_read_ahead_takes_turns_of_the_client_and_a_stream_is_whole_with
 }
 
 /// Whether the next piece comes, when everybody has done what there is to do.
-async fn goes_on(stream: &mut BoxStream<'static, Piece>) -> bool {
+async fn goes_on<T>(stream: &mut BoxStream<'_, T>) -> bool {
     for _ in 0..100 {
         if stream.next().now_or_never().is_some() {
             return true;
@@ -225,6 +229,48 @@ async fn goes_on(stream: &mut BoxStream<'static, Piece>) -> bool {
         tokio::task::yield_now().await;
     }
     false
+}
+
+#[tokio::test]
+async fn lists_and_streams_that_wait_for_a_region_that_is_down_leave_turns_for_others() {
+    /// More than twice as many as there are turns for lists, or for pieces.
+    const STUCK: usize = 600;
+    let (engine, server) = forgetful(Arc::new(|_| std::future::pending().boxed())).await;
+    let (backend, mut extensions) = (&server.shared.backend, Extensions::new());
+    extensions.insert(Arc::<Turns>::default());
+    backend.store.keys.txn(Txn { success: (0..4).map(put).collect(), ..Txn::default() }).await.unwrap();
+    let [down, well] = [0, 2].map(|first| KeyRange::between(&key(first), key(first + 2).as_slice().to_vec()));
+    let take_down = async || {
+        let objects = backend.config.key_space.object_span(&down);
+        engine.take_down([objects.clone().into()]);
+        engine.get_impatiently(&[objects.start]).await.unwrap_err();
+    };
+    let list = |first: usize, count_only| {
+        let [key, range_end] = [first, first + 2].map(|number| key(number).as_slice().to_vec().into());
+        let message = RangeRequest { key, range_end, count_only, ..RangeRequest::default() };
+        let request = Request::from_parts(MetadataMap::new(), extensions.clone(), message);
+        async { KvService(backend.clone()).answer_range(request).await.map(drop) }.into_stream().boxed()
+    };
+    let stream = |range: &KeyRange| {
+        pieces(backend.clone(), extensions.clone(), RangeOp::of(range.clone()), false).map_ok(drop).boxed()
+    };
+    engine.script_reads([ReadFault::Delay(Duration::MAX); 2 * STUCK]);
+    let mut stuck = Vec::from_iter((0..STUCK).flat_map(|_| [list(0, false), stream(&down)]));
+    for read in &mut stuck {
+        assert!(!goes_on(read).await);
+    }
+    // It is found when they wait for turns already, and the first ones give theirs up.
+    take_down().await;
+    stuck.drain(..2 * 256);
+    for read in &mut stuck {
+        assert!(!goes_on(read).await);
+    }
+    // Further reads of the engine come through.
+    engine.heal();
+    take_down().await;
+    for mut other in [list(2, false), stream(&well), list(0, true)] {
+        assert!(goes_on(&mut other).await);
+    }
 }
 
 /// Else those that kube-apiserver leaves unread would have all of its calls refused.
