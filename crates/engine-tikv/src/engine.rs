@@ -31,7 +31,7 @@ use crate::unavailable::{UNAVAILABLE, await_answers, survey};
 /// - a commit tries for 10 s and takes some more seconds to find out what became of it; a read tries for 10 s. A request
 ///   that is then on its way may still arrive: what it does is covered by the outcome that was reported;
 /// - a batch that [is impatient](Batch::is_impatient) is refused after some 3 s where one of its regions answers no read, and from then
-///   on at once, until that does;
+///   on at once, until that does. A read of keys there first waits for that, 10 s at most;
 /// - keys are those of TiKV's transactional API V1, without a keyspace, and of no other user of the cluster: each store
 ///   keeps to its prefix.
 pub struct TikvEngine {

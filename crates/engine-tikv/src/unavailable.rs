@@ -218,8 +218,8 @@ pub(crate) async fn await_answers(shared: Arc<Shared>) {
     }
 }
 
-/// Asks all regions of the store whenever a commit has found one, or a read of keys has tried for long: they fail by the hundred, with their store, and each that is found
-/// by a commit holds everybody up.
+/// Asks all regions of the store whenever a commit has found one, or a read of keys has tried for long: they fail by the hundred,
+/// with their store, and each that is found by a commit holds everybody up.
 pub(crate) async fn survey(shared: Arc<Shared>) {
     let Some(records) = &shared.config.records else { return };
     loop {

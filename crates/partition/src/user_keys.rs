@@ -241,7 +241,7 @@ impl UserKeys {
 
     /// As [`UserKeys::txn`], for who wants to know how large the answer is before it is in memory.
     pub async fn carry_out(&self, mut txn: Txn) -> Result<CarriedOut<'_>, TxnFailure> {
-        let mut patience = Patience::from(self.clock.now());
+        let mut patience = Patience::since(self.clock.now());
         loop {
             txn = match self.submit(txn).await? {
                 (Answer::Evaluated(mut evaluated), pin) => {

@@ -34,7 +34,7 @@ pub(super) struct Patience {
 }
 
 impl Patience {
-    pub(super) fn from(begin: Duration) -> Patience {
+    pub(super) fn since(begin: Duration) -> Patience {
         Patience { deadline: begin + PUT_OFF_TIME_MAX, room: None }
     }
 }
