@@ -19,11 +19,22 @@ use crate::common::{Machine, forgetful, key, put, put_op, settle, space};
 use crate::turns::{Closed, narrow};
 
 const SECOND: Duration = Duration::from_secs(1);
+const LEASE: LeaseId = LeaseId(9);
 
 /// With two partitions, of which the second begins at "m".
 async fn machine() -> (Machine, Arc<ManualClock>) {
     let clock = Arc::new(ManualClock::default());
     (Machine::start_by(clock.clone(), narrow(&["m"])).await, clock)
+}
+
+/// The same, with these keys on [`LEASE`].
+async fn machine_with_leased(names: [&str; 2]) -> Machine {
+    let (machine, _clock) = machine().await;
+    machine.store.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    for name in names {
+        machine.txn(Txn::only(put_op(name, "1", LEASE))).await.unwrap();
+    }
+    machine
 }
 
 fn objects_of(name: &str) -> KeySpan {
@@ -130,12 +141,7 @@ async fn of_transactions_over_several_partitions_only_those_wait_that_touch_one_
 
 #[tokio::test]
 async fn a_lease_keeps_its_keys_there_and_fails_nobody_who_shares_the_batch() {
-    const LEASE: LeaseId = LeaseId(9);
-    let (machine, _clock) = machine().await;
-    machine.store.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
-    for name in ["b", "z"] {
-        machine.txn(Txn::only(put_op(name, "1", LEASE))).await.unwrap();
-    }
+    let machine = machine_with_leased(["b", "z"]).await;
     machine.engine.take_down([index_of("b")]);
     let keys = &machine.store.keys;
     let (detached, _) = tokio::join!(keys.delete_attached(LEASE, 10), machine.put("a", "1"));
@@ -148,12 +154,7 @@ async fn a_lease_keeps_its_keys_there_and_fails_nobody_who_shares_the_batch() {
 /// Foreseen is that "a" goes with its lease, which is in a part that answers.
 #[tokio::test]
 async fn nor_does_a_lease_whose_next_key_is_there_only_behind_a_deletion_of_the_same_batch() {
-    const LEASE: LeaseId = LeaseId(9);
-    let (machine, _clock) = machine().await;
-    machine.store.system.grant(LEASE, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
-    for name in ["a", "b"] {
-        machine.txn(Txn::only(put_op(name, "1", LEASE))).await.unwrap();
-    }
+    let machine = machine_with_leased(["a", "b"]).await;
     machine.engine.take_down([index_of("b")]);
     let delete = Op::Delete(DeleteOp { range: KeyRange::single(&key("a")), return_previous: false });
     let (deleted, detached) =

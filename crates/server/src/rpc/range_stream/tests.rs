@@ -268,8 +268,8 @@ async fn lists_and_streams_that_wait_for_a_region_that_is_down_leave_turns_for_o
     // Further reads of the engine come through.
     engine.heal();
     take_down().await;
-    for mut other in [list(2, false), stream(&well), list(0, true)] {
-        assert!(goes_on(&mut other).await);
+    for other in [list(2, false), stream(&well), list(0, true)] {
+        assert!(goes_on(&mut other.map(Result::unwrap).boxed()).await);
     }
 }
 
