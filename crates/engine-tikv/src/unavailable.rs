@@ -28,12 +28,19 @@ pub(crate) const UNAVAILABLE: &str = "a region of TiKV that it needs does not an
 
 /// See the module.
 pub(crate) struct Unavailable {
-    /// By their ids.
-    regions: watch::Sender<HashMap<u64, Region>>,
+    known: watch::Sender<Known>,
     /// A permit for each commit or read that is looking.
     looking: Semaphore,
     /// See [`Unavailable::suspect_more`].
     suspected: Notify,
+}
+
+#[derive(Default)]
+struct Known {
+    /// By their ids.
+    regions: HashMap<u64, Region>,
+    /// Of these. Made once for each change: thousands of reads may wait for one, and each batch and list asks.
+    spans: UnavailableSpans,
 }
 
 #[derive(Clone)]
@@ -54,19 +61,19 @@ impl Region {
 impl Unavailable {
     pub(crate) fn new() -> Unavailable {
         Unavailable {
-            regions: watch::Sender::default(),
+            known: watch::Sender::default(),
             looking: Semaphore::new(LOOKING_COMMITS_MAX),
             suspected: Notify::new(),
         }
     }
 
     pub(crate) fn spans(&self) -> UnavailableSpans {
-        self.regions.borrow().values().map(|region| region.span.clone()).collect()
+        self.known.borrow().spans.clone()
     }
 
     /// All of them, as soon as they are such as `is_awaited`. Cancel-safe.
     pub(crate) async fn wait_for(&self, is_awaited: impl Fn(&UnavailableSpans) -> bool) -> UnavailableSpans {
-        let mut changes = self.regions.subscribe();
+        let mut changes = self.known.subscribe();
         loop {
             let spans = self.spans();
             if is_awaited(&spans) {
@@ -84,8 +91,7 @@ impl Unavailable {
 
     /// All at once: who leaves out what needs them is not to meet the next one.
     fn add(&self, found: Vec<(Region, String)>) {
-        self.regions.send_if_modified(|regions| {
-            let before = regions.len();
+        self.change(|regions| {
             for (region, error) in found {
                 if regions.len() < UNAVAILABLE_REGIONS_MAX && !regions.contains_key(&region.id) {
                     warn!(
@@ -95,7 +101,16 @@ impl Unavailable {
                     regions.insert(region.id, region);
                 }
             }
-            regions.len() > before
+        });
+    }
+
+    /// Adds regions, or takes some out.
+    fn change(&self, change: impl FnOnce(&mut HashMap<u64, Region>)) {
+        self.known.send_if_modified(|Known { regions, spans }| {
+            let before = regions.len();
+            change(regions);
+            *spans = regions.values().map(|region| region.span.clone()).collect();
+            regions.len() != before
         });
     }
 }
@@ -197,11 +212,11 @@ impl Shared {
 
 /// Asks each region that is unavailable until it answers, for as long as the engine is open.
 pub(crate) async fn await_answers(shared: Arc<Shared>) {
-    let (regions, turns) = (&shared.transactions.unavailable().regions, Semaphore::new(PROBES_AT_ONCE_MAX));
+    let (unavailable, turns) = (shared.transactions.unavailable(), Semaphore::new(PROBES_AT_ONCE_MAX));
     let (mut changes, mut asked, mut answers) =
-        (regions.subscribe(), HashSet::new(), FuturesUnordered::new());
+        (unavailable.known.subscribe(), HashSet::new(), FuturesUnordered::new());
     loop {
-        for region in changes.borrow_and_update().values().filter(|region| asked.insert(region.id)) {
+        for region in changes.borrow_and_update().regions.values().filter(|region| asked.insert(region.id)) {
             answers.push(shared.until_it_answers(region.clone(), &turns));
         }
         let id = tokio::select! {
@@ -213,7 +228,7 @@ pub(crate) async fn await_answers(shared: Arc<Shared>) {
             return;
         }
         asked.remove(&id);
-        regions.send_modify(|regions| drop(regions.remove(&id)));
+        unavailable.change(|regions| drop(regions.remove(&id)));
         info!(region = id, "a region of TiKV answers again");
     }
 }

@@ -121,6 +121,12 @@ pub trait Engine: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether `keys` can be read from here at present. It asks also for those that are [unavailable](Engine::unavailable), which other
+    /// reads may wait for: that can be out of date.
+    async fn probe(&self, keys: &[Bytes]) -> Result<(), ReadError> {
+        self.snapshot().await?.get_many(keys).await.map(drop)
+    }
+
     /// Where this process knows that no commit gets through at present, though others may. It finds that out with a batch that
     /// [is impatient](Batch::is_impatient), or [such a read](Engine::get_impatiently), and finds out by itself when it is over. Advice:
     /// no outcome depends on it. Cheap: no I/O.

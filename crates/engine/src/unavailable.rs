@@ -1,14 +1,16 @@
 //! The parts of an engine that are known not to answer, while others may.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::KeySpan;
 
-/// Keys at which no commit gets through at present: see [`crate::Engine::unavailable`]. The default is none.
+/// Keys at which no commit gets through at present: see [`crate::Engine::unavailable`]. The default is none. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnavailableSpans {
     /// In order, and none overlap.
-    spans: Vec<KeySpan>,
+    spans: Arc<[KeySpan]>,
 }
 
 impl UnavailableSpans {
@@ -54,7 +56,7 @@ impl FromIterator<KeySpan> for UnavailableSpans {
             }
             overlaps
         });
-        UnavailableSpans { spans }
+        UnavailableSpans { spans: spans.into() }
     }
 }
 

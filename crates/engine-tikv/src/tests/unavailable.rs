@@ -135,7 +135,10 @@ async fn reads_that_try_for_long_find_them_and_then_wait_for_them_without_asking
 
     let refused = Err(ReadError::Unavailable(UNAVAILABLE.to_owned()));
     let large = |keys| engine.get_bulk(keys, LONG_READS_BYTES_MAX);
-    assert_eq!(tokio::join!(engine.get_many(&down), large(&down)), (refused.clone(), refused));
+    let (small_one, large_one, probed) =
+        tokio::join!(engine.get_many(&down), large(&down), engine.probe(&down));
+    assert_eq!((&small_one, &large_one), (&refused, &refused));
+    assert!(probed.is_err() && probed != refused.map(drop), "a probe says what TiKV has answered");
     let mut waiting = large(&down);
     assert_eq!((&mut waiting).now_or_never(), None);
     let values = Ok(vec![Some("value".into()); 2]);

@@ -188,7 +188,7 @@ impl Peer for PeerService {
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
         let ProbeRequest { cluster_id, keys } = request.into_inner();
         self.check_cluster(cluster_id)?;
-        self.backend.engine.get_many(&keys).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        self.backend.engine.probe(&keys).await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ProbeResponse {}))
     }
 

@@ -81,7 +81,7 @@ impl Probing {
     }
 
     async fn why_unreached(&self, keys: &[Bytes]) -> Option<String> {
-        let Err(ReadError::Unavailable(error)) = self.engine.get_many(keys).await else { return None };
+        let Err(ReadError::Unavailable(error)) = self.engine.probe(keys).await else { return None };
         Some(error)
     }
 
