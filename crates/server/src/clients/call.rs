@@ -123,21 +123,21 @@ impl Caller {
         Ok(turn)
     }
 
-    /// Waits for the turn of a further piece of a range, and for half of the room to be free that the client's watchers leave, however long
+    /// Has a further piece of a range `take` its turns, once half of the room is free that the client's watchers leave, however long
     /// that takes.
     ///
     /// The other half is for its writes, gets and watches. kube-apiserver leaves a stream unread when its own client stalls, and when
     /// an object cannot be decoded: any number of these may hold a piece.
-    pub(crate) async fn begin_piece(&self, clock: &dyn Clock) -> SemaphorePermit<'_> {
+    pub(crate) async fn begin_piece<F: Future>(&self, clock: &dyn Clock, take: impl Fn() -> F) -> F::Output {
         let client = self.client();
         loop {
-            // With the turn in hand: else all streams would find the same room. Nobody keeps it from pages while there is none.
-            let turn = client.turns.list(true).await;
+            // With the turns in hand: else all streams would find the same room. Nobody keeps them from others while there is none.
+            let turns = take().await;
             let watched = client.watcher_bytes.load(Ordering::Relaxed);
             if client.has_room(client.limits.bytes_per_client_max.saturating_sub(watched) / 2) {
-                return turn;
+                return turns;
             }
-            drop(turn);
+            drop(turns);
             clock.sleep(ROOM_AGAIN_AFTER).await;
         }
     }

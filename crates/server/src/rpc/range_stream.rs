@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use base::{Cancelled, begin_ahead, in_own_task};
-use futures_util::future::{BoxFuture, FutureExt, OptionFuture, ready};
+use futures_util::future::{BoxFuture, FutureExt, ready};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use model::RangeOp;
 use partition::ReadFailure;
@@ -77,8 +77,7 @@ impl Pieces {
         // That goes on also when the client stops taking: it holds a turn, and the revision.
         let in_turn = async move {
             let extensions = self.extensions.clone();
-            let take = || wait(&self.backend, &extensions, self.cursor.is_at_start());
-            let _turn = self.backend.begin_read(&extensions, self.cursor.values_ahead(), take).await?;
+            let _turns = wait(&self.backend, &extensions, &self.cursor).await?;
             self.begin_more().await.map_err(failure::read)
         };
         let mut pieces = in_own_task(in_turn).await.map_err(stopped)??;
@@ -112,15 +111,17 @@ impl Pieces {
 async fn wait<'a>(
     backend: &Backend,
     extensions: &'a Extensions,
-    is_first: bool,
-) -> Result<Option<SemaphorePermit<'a>>, Status> {
-    if is_first {
-        return backend.begin_list(extensions, true).await;
+    cursor: &Cursor,
+) -> Result<[Option<SemaphorePermit<'a>>; 2], Status> {
+    let values = cursor.values_ahead();
+    if cursor.is_at_start() {
+        return backend.begin_read(extensions, values, || backend.begin_list(extensions, true)).await;
     }
-    Ok(OptionFuture::from(
-        extensions.get::<Arc<Caller>>().map(|caller| caller.begin_piece(backend.clock.as_ref())),
-    )
-    .await)
+    let (Some(caller), Some(turns)) = (extensions.get::<Arc<Caller>>(), Turns::of(extensions)) else {
+        return backend.begin_read(extensions, values, || ready(Ok(None))).await;
+    };
+    let take = || backend.begin_read(extensions, values, || turns.list(true).map(|turn| Ok(Some(turn))));
+    caller.begin_piece(backend.clock.as_ref(), take).await
 }
 
 #[cfg(test)]

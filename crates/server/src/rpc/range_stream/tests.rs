@@ -298,6 +298,29 @@ async fn streams_take_turns_for_their_pieces_and_leave_half_of_their_clients_roo
 }
 
 #[tokio::test]
+async fn streams_that_wait_for_room_keep_no_turns_of_reads_beside_a_region_that_is_down() {
+    let ((engine, server), limits) = (forgetful(at_once()).await, ClientLimits::default());
+    let caller =
+        Caller::new(Clients::new(limits.clone()).connect("192.0.2.1".parse().unwrap()).unwrap(), None);
+    let mut stream = under_way_for(&server, caller.clone()).await;
+    let objects = server.shared.backend.config.key_space.object_span(&KeyRange::single(&key(KEYS)));
+    engine.take_down([objects.clone().into()]);
+    engine.get_impatiently(&[objects.start]).await.unwrap_err();
+    let mut extensions = Extensions::new();
+    extensions.insert(caller.clone());
+    let turns = Turns::of(&extensions).unwrap();
+    let take_all = || Vec::from_iter(std::iter::from_fn(|| unconstrained(turns.doubtful()).now_or_never()));
+    let all = take_all();
+    assert!(!goes_on(&mut stream).await);
+    // The room goes while it waits for such a turn.
+    let (unread, count) = (caller.begin_call(0).unwrap(), all.len());
+    unread.answer(limits.bytes_per_client_max / 2 + 1);
+    drop(all);
+    assert!(!goes_on(&mut stream).await);
+    assert_eq!(take_all().len(), count);
+}
+
+#[tokio::test]
 async fn nothing_comes_behind_a_piece_that_could_not_be_read() {
     let (engine, server) = forgetful(at_once()).await;
     let stream = under_way(&server, &Arc::default()).await;
