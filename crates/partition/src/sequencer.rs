@@ -200,8 +200,9 @@ impl Sequencer {
     /// Carries the commands out as one batch, but for those that it has no room for after all: these are added to `later`. All are
     /// when the partition is recalled before their turn.
     async fn commit(&mut self, mut commands: Vec<Command>, later: &mut Vec<Command>) -> Result<(), Failure> {
-        // Behind a batch that was stuck there may be thousands, whose clients have tried again long since.
-        if !self.sift(&mut commands, &mut Vec::new()) {
+        // Behind a batch that was stuck there may be thousands, whose clients have tried again long since. What is unavailable here
+        // may not be so for another owner.
+        if !self.sends_elsewhere() && !self.sift(&mut commands, &mut Vec::new()) {
             return Ok(());
         }
         let Some((mut held, mut commands)) = self.hold_for(commands).await else { return Ok(()) };

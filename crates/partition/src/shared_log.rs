@@ -160,6 +160,11 @@ impl SharedLog {
         *self.whereabouts.borrow() != Whereabouts::Here
     }
 
+    /// Whether [`SharedLog::hold_unless_away`] would neither wait nor claim it, but fail.
+    pub(crate) fn is_out_of_hand(&self) -> bool {
+        matches!(*self.whereabouts.borrow(), Whereabouts::Away | Whereabouts::Stranded)
+    }
+
     pub(crate) fn is_stranded(&self) -> bool {
         *self.whereabouts.borrow() == Whereabouts::Stranded
     }

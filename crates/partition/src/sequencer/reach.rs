@@ -131,6 +131,11 @@ impl Sequencer {
         }
     }
 
+    /// Whether it is that of one partition, whose commands have to go to another owner.
+    pub(super) fn sends_elsewhere(&self) -> bool {
+        matches!(&self.reach, Reach::One(_, log) if log.is_out_of_hand())
+    }
+
     /// Whether it carries out what touches several partitions.
     pub(super) fn reaches_all(&self) -> bool {
         matches!(self.reach, Reach::All(_))

@@ -211,6 +211,25 @@ async fn a_split_whose_new_log_would_be_there_is_refused_at_once_and_the_partiti
     assert_eq!(machine.put("g", "1").await.get(), 2);
 }
 
+/// Its owner may reach that part.
+#[tokio::test]
+async fn a_leader_puts_nothing_off_whose_partition_is_away() {
+    let (machine, clock) = machine().await;
+    let (owner, _candidate) = machine.follower_by(clock, 2).await;
+    machine.engine.take_down([objects_of("b")]);
+    let mut needy = pin!(machine.txn(put("b", "1")));
+    assert!(waits(&mut needy).await);
+    let ((to_owner, _from_leader), (_to_leader, from_owner)) =
+        (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let assignments = machine.store.assignments();
+    let mut serving = pin!(assignments.serve(owner.store.incarnation, from_owner, to_owner));
+    assert!(waits(&mut serving).await && assignments.assign(0, Some(owner.store.incarnation)));
+    settle().await;
+    let mut next =
+        pin!(machine.txn(put("b", "2")).map(|failed| assert_eq!(failed, Err(TxnFailure::Elsewhere))));
+    assert!(!waits(&mut next).await);
+}
+
 /// A leader keeps the lead until each write is answered.
 #[tokio::test]
 async fn a_leader_that_stops_does_not_wait_for_what_is_put_off() {
