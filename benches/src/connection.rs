@@ -124,6 +124,21 @@ impl Connection {
         Ok(A::decode(answer)?)
     }
 
+    /// What a `GET` of `/path` is answered with.
+    pub(crate) async fn page(&self, path: &str) -> Result<String, Error> {
+        let request = Request::get(format!("{}/{path}", self.origin)).body(())?;
+        let (response, _) = self.sender.clone().ready().await?.send_request(request, true)?;
+        let (head, mut body) = response.await?.into_parts();
+        if !head.status.is_success() {
+            return Err(format!("{}/{path} is answered with {}", self.origin, head.status).into());
+        }
+        let mut page = Vec::new();
+        while let Some(data) = body.data().await {
+            page.extend_from_slice(&data?);
+        }
+        Ok(String::from_utf8(page)?)
+    }
+
     /// Begins a call; with a message, it is the only one.
     pub(crate) async fn begin<Q: Message>(&self, path: &Path, only: Option<&Q>) -> Result<Stream, CallError> {
         let mut request = Request::new(());
