@@ -257,6 +257,11 @@ impl Link {
         })
     }
 
+    /// That of a client that reads alone. Of several servers it is not with the first, which leads: most clients are at another.
+    pub(crate) fn reader(&self) -> Result<&Connection, Error> {
+        self.connection(1)
+    }
+
     /// The connection of a client.
     pub(crate) fn connection(&self, client: usize) -> Result<&Connection, Error> {
         let count = self.connections.len().max(1);

@@ -123,6 +123,11 @@ pub(crate) fn disk_bytes(dir: &Path) -> u64 {
         .sum()
 }
 
+/// So many bytes in MiB.
+pub(crate) fn mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
 /// The load average of the last minute, and the number of processors.
 pub(crate) fn machine() -> (f64, usize) {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();

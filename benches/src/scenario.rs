@@ -52,6 +52,7 @@ enum Play {
     WatchStart,
     Expiry { row: &'static str, lease_keys: u64 },
     Compaction,
+    Reclaiming,
     Scattered,
     Start,
     StartAfterReboot,
@@ -262,6 +263,8 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     }
     let about = "updates while history is compacted again and again";
     add("compaction", about, &["compaction/updates"], 512, Play::Compaction);
+    let about = "updates while a compaction frees two versions of every pod, and the disk afterwards";
+    add("reclaiming", about, &[history::RECLAIMING_ROW], 2048, Play::Reclaiming);
     let about = "behind updates all over a store and a restart: lists of the past, a watch, a compaction";
     add("scattered", about, &scattered::ROWS, 2048, Play::Scattered);
     let rows = ["start/killed", "start/clean"];
@@ -360,9 +363,11 @@ impl Scenario {
     /// How often it is played: the same for all of a series.
     fn rounds(&self, scale: &Scale) -> usize {
         match self.play {
-            Play::Expiry { .. } | Play::Compaction | Play::Start | Play::StartAfterReboot => {
-                scale.long_rounds
-            }
+            Play::Expiry { .. }
+            | Play::Compaction
+            | Play::Reclaiming
+            | Play::Start
+            | Play::StartAfterReboot => scale.long_rounds,
             _ => scale.rounds,
         }
     }
@@ -388,6 +393,7 @@ impl Scenario {
                 history::expiry(stage, row, lease_keys, self.value_bytes).await
             }
             Play::Compaction => history::compaction(stage, self.value_bytes).await,
+            Play::Reclaiming => history::reclaiming(stage, self.value_bytes).await,
             Play::Scattered => scattered::play(stage, self.value_bytes).await,
             Play::Start => starts::play(stage, self.value_bytes).await,
             Play::StartAfterReboot => starts::after_reboot(stage, self.value_bytes).await,

@@ -231,7 +231,7 @@ impl Running {
         }
         self.answers().await?;
         if self.system.is_fleet() {
-            self.spread().await?;
+            self.spread(Duration::ZERO).await?;
         }
         Ok(took)
     }
@@ -254,11 +254,20 @@ impl Running {
         Ok(())
     }
 
-    /// Waits until no partition has to move any more: each server has as many as the first one, which leads, or one more.
-    pub(crate) async fn spread(&self) -> Result<(), Error> {
-        let deadline = SystemClock.now() + START_TIME_MAX;
+    /// Waits until no partition has to move any more: each server has as many as the first one, which leads, or one more. The leader
+    /// may keep them for so long before it begins.
+    pub(crate) async fn spread(&self, kept_for: Duration) -> Result<(), Error> {
+        let deadline = SystemClock.now() + kept_for + START_TIME_MAX;
         loop {
-            let partitions = self.partitions().await?;
+            let partitions = match self.partitions().await {
+                Ok(partitions) => partitions,
+                // Behind a filling the TiKV server of the tests may stand still for longer than the leader's lease.
+                Err(_) if SystemClock.now() < deadline => {
+                    SystemClock.sleep(START_POLL).await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
             let owned_by = |number| partitions.iter().filter(|one| one.owner == server_name(number)).count();
             let (owned, share): (Vec<_>, _) = ((0..self.front.len()).map(owned_by).collect(), owned_by(0));
             let is_even = owned.iter().all(|count| (share..=share + 1).contains(count));

@@ -6,15 +6,18 @@ use std::time::Duration;
 use base::{Clock, SystemClock};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, RangeRequest, RangeResponse,
+    CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, LeaseGrantRequest,
+    LeaseGrantResponse, RangeRequest, RangeResponse,
 };
 
 use super::Stage;
-use super::objects::{MANY, Objects, fill, filling, updating};
+use super::objects::{MANY, Objects, fill, filling, update_each, updating};
 use super::stalls::Standstills;
 use crate::connection::{Error, Link};
+use crate::cost::mib;
 use crate::drive::{Driven, Pace, Turn, drive};
-use crate::requests::{EVENTS, Kind, OTHERS};
+use crate::requests::{EVENTS, Kind, OTHERS, PODS};
+use crate::system::System;
 
 /// The load beside which it happens: steady, so that the seconds can be compared.
 const UPDATES_PER_SEC: f64 = 1000.0;
@@ -22,6 +25,7 @@ const UPDATE_CLIENTS: usize = 50;
 const UPDATED_OBJECTS: u64 = 5000;
 /// A row, and the keys of each lease there: as many as kube-apiserver puts on one, and one, as of locks and registrations.
 pub(super) const EXPIRY_ROWS: [(&str, u64); 2] = [("expiry/updates", 1000), ("expiry/small-leases", 1)];
+pub(super) const RECLAIMING_ROW: &str = "compaction/pods";
 /// How long an expiry is waited for, in times of the time to it.
 const EXPIRY_WAITS: u32 = 3;
 
@@ -131,6 +135,55 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
         worst(stage, row, &driven, &standstills, usize::try_from(quiet.as_secs())?);
     }
     stage.extra_disk(row);
+    Ok(())
+}
+
+/// Updates while one compaction frees twice as much as there are pods; and what these take on the disk afterwards.
+pub(super) async fn reclaiming(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
+    if !stage.running.system.is_store() || !stage.wants(RECLAIMING_ROW) {
+        return Ok(());
+    }
+    let others = fill(stage, OTHERS, UPDATED_OBJECTS, value_bytes).await?;
+    let (pods, written) = (fill(stage, PODS, stage.scale.pods, value_bytes).await?, stage.written()?);
+    update_each(stage, &pods).await?;
+    update_each(stage, &pods).await?;
+    stage.rest(written).await?;
+    let (quiet, before) = (stage.scale.compact_every, stage.running.disk_bytes());
+    SystemClock.sleep(quiet / 3).await;
+    let pace = Pace { clients: UPDATE_CLIENTS, time: quiet * 2, rate: Some(UPDATES_PER_SEC) };
+    let (updates, link) = (updating(stage, &others, pace), stage.link.clone());
+    let compaction = async {
+        SystemClock.sleep(quiet).await;
+        compact(&link, others.newest(), false).await
+    };
+    let mut standstills = Standstills::default();
+    let driven =
+        async { tokio::try_join!(standstills.during(updates), compaction).map(|(driven, ())| driven) };
+    let Some(driven) = stage.measure(RECLAIMING_ROW, driven).await? else { return Ok(()) };
+    worst(stage, RECLAIMING_ROW, &driven, &standstills, usize::try_from(quiet.as_secs())?);
+    stage.extra(RECLAIMING_ROW, "disk MiB before", before.map_or(0.0, mib));
+    stage.extra_disk(RECLAIMING_ROW);
+    give_back(stage, RECLAIMING_ROW, pods.len() + others.len(), value_bytes).await
+}
+
+/// Has all history thrown away and the space given back, and adds to `row` what so many `objects` take then.
+pub(super) async fn give_back(
+    stage: &mut Stage<'_>,
+    row: &str,
+    objects: u64,
+    value_bytes: usize,
+) -> Result<(), Error> {
+    // kine's compaction and its vacuum are its own affair, and a fleet's space is TiKV's.
+    if matches!(stage.running.system, System::Kine | System::Tikv(_)) {
+        return Ok(());
+    }
+    let link = &stage.link;
+    let one = RangeRequest { key: PODS.key(0), limit: 1, ..RangeRequest::default() };
+    let answer: RangeResponse = link.connection(0)?.call(&link.range, &one).await?;
+    compact(link, answer.header.ok_or("an answer has no header")?.revision, true).await?;
+    let _: DefragmentResponse = link.connection(0)?.call(&link.defragment, &DefragmentRequest {}).await?;
+    stage.extra(row, "disk MiB, given back", stage.running.disk_bytes().map_or(0.0, mib));
+    stage.extra(row, "keys and values MiB", mib(objects * u64::try_from(PODS.key(0).len() + value_bytes)?));
     Ok(())
 }
 

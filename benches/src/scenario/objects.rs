@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::rc::Rc;
 
+use base::{Clock, SystemClock};
 use bytes::Bytes;
 use proto::etcdserverpb::{RangeResponse, TxnResponse};
 use proto::mvccpb::KeyValue;
@@ -268,10 +269,14 @@ pub(super) async fn fill(
     count: u64,
     value_bytes: usize,
 ) -> Result<Rc<Objects>, Error> {
-    let (objects, written) = (Objects::none(kind, value_bytes), stage.written()?);
+    let (objects, written, began) = (Objects::none(kind, value_bytes), stage.written()?, SystemClock.now());
     match stage.running.system.has_large_transactions() {
         true => create_together(stage, &objects, count).await?,
         false => create_each(stage, &objects, count).await?,
+    }
+    if stage.running.system.is_fleet() {
+        // Large transactions have fetched the partitions back to the leader, who keeps them for up to as long as that went on.
+        stage.running.spread(SystemClock.now() - began).await?;
     }
     stage.rest(written).await?;
     Ok(objects)

@@ -196,7 +196,7 @@ async fn listing_apart(
     let list = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         LocalSet::new().block_on(&runtime, async {
-            listing(&Rc::new(Link::open(&endpoints, 1).await?), time, how, pods).await
+            listing(&Rc::new(Link::open(&endpoints, endpoints.len()).await?), time, how, pods).await
         })
     };
     tokio::task::spawn_blocking(list).await?
@@ -230,7 +230,7 @@ async fn pages(link: &Link, mut revision: i64, limit: i64) -> Result<u64, Error>
             revision,
             ..RangeRequest::default()
         };
-        let page: RangeResponse = link.connection(0)?.call(&link.range, &request).await?;
+        let page: RangeResponse = link.reader()?.call(&link.range, &request).await?;
         found += page.kvs.len() as u64;
         match page.kvs.last() {
             Some(last) if page.more => {
@@ -255,7 +255,7 @@ fn after(key: &[u8]) -> Bytes {
 async fn stream(link: &Link, revision: i64) -> Result<u64, Error> {
     let (key, range_end) = PODS.bounds();
     let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
-    let mut stream = link.connection(0)?.begin(&link.range_stream, Some(&request)).await?;
+    let mut stream = link.reader()?.begin(&link.range_stream, Some(&request)).await?;
     let mut found = 0;
     while let Some(piece) = stream.next::<RangeStreamResponse>().await? {
         found += piece.range_response.map_or(0, |response| response.kvs.len() as u64);

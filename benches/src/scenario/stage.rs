@@ -10,14 +10,12 @@ use proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest,
 use super::{Rows, Scale, Scenario};
 use crate::barrier::Barrier;
 use crate::connection::{CallError, Error, Link};
-use crate::cost::{self, Cost};
+use crate::cost::{self, Cost, mib};
 use crate::drive::Driven;
 use crate::profile::Profile;
 use crate::requests::ALL;
 use crate::result::{Measurement, Missing};
 use crate::system::{Running, System};
-
-const MIB: f64 = (1 << 20) as f64;
 
 /// A system that runs, a round that is played on it, and what was measured so far.
 pub(crate) struct Stage<'s> {
@@ -96,7 +94,7 @@ impl<'s> Stage<'s> {
         self.rows.want(row)
     }
 
-    /// The bytes that the servers and this process have written so far.
+    /// The bytes that the servers and this process have written so far. Not TiKV, which never comes to rest: a leader has heartbeats.
     pub(crate) fn written(&self) -> Result<u64, Error> {
         let servers = self.running.cost()?.unwrap_or_default();
         Ok(servers.written_bytes + cost::of(std::process::id())?.written_bytes)
@@ -147,7 +145,10 @@ impl<'s> Stage<'s> {
             let per_op = |from: &Cost, to: &Cost| {
                 to.cpu.saturating_sub(from.cpu).as_secs_f64() * 1e6 / driven.ops.max(1) as f64
             };
-            let servers = server.zip(server_now);
+            let (servers, stores) = (server.zip(server_now), store.zip(store_now));
+            let bytes_per_op = |(from, to): (Cost, Cost)| {
+                to.written_bytes.saturating_sub(from.written_bytes) as f64 / driven.ops.max(1) as f64
+            };
             let us = |quantile| driven.latency_us.value_at_quantile(quantile);
             let of_server = |(number, (from, to)): (usize, (&Cost, &Cost))| {
                 (format!("CPU µs of server {}", number + 1), per_op(from, to))
@@ -163,13 +164,12 @@ impl<'s> Stage<'s> {
                 p99_us: us(0.99),
                 p999_us: us(0.999),
                 server_cpu_us: servers.map(|(from, to)| per_op(&from, &to)),
-                store_cpu_us: store.zip(store_now).map(|(from, to)| per_op(&from, &to)),
+                store_cpu_us: stores.map(|(from, to)| per_op(&from, &to)),
                 generator_cpu_us: per_op(&own, &own_now),
-                rss_mib: server_now.map(|cost| cost.rss_bytes as f64 / MIB),
-                rss_extra_mib: server.map(|from| peak.saturating_sub(from.own_bytes()) as f64 / MIB),
-                written_bytes: servers.map(|(from, to)| {
-                    to.written_bytes.saturating_sub(from.written_bytes) as f64 / driven.ops.max(1) as f64
-                }),
+                rss_mib: server_now.map(|cost| mib(cost.rss_bytes)),
+                rss_extra_mib: server.map(|from| mib(peak.saturating_sub(from.own_bytes()))),
+                written_bytes: servers
+                    .map(|servers| bytes_per_op(servers) + stores.map_or(0.0, bytes_per_op)),
                 extra: if each.len() > 1 { of_servers.collect() } else { BTreeMap::new() },
             });
         }
@@ -199,7 +199,7 @@ impl<'s> Stage<'s> {
     /// Adds to that row what the store takes on the disk now, where that is known.
     pub(crate) fn extra_disk(&mut self, row: &str) {
         if let Some(bytes) = self.running.disk_bytes() {
-            self.extra(row, "disk MiB", bytes as f64 / MIB);
+            self.extra(row, "disk MiB", mib(bytes));
         }
     }
 

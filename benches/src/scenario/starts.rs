@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use proto::etcdserverpb::{DefragmentRequest, DefragmentResponse, RangeRequest, RangeResponse};
 
 use super::Stage;
 use super::cold::reboot;
-use super::history::compact;
+use super::history::give_back;
 use super::objects::{Objects, create_each, fill};
 use crate::connection::Error;
+use crate::cost::mib;
 use crate::drive::Driven;
 use crate::requests::PODS;
-use crate::system::System;
 
 pub(super) const REBOOT_ROW: &str = "reboot/start";
 
@@ -36,15 +35,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         stage.extra(row, "RSS MiB, without files", mib(cost.unwrap_or_default().own_bytes()));
         stage.extra(row, "disk MiB", stage.running.disk_bytes().map_or(0.0, mib));
     }
-    // kine's compaction and its vacuum are its own affair, and a fleet's space is TiKV's.
-    if matches!(stage.running.system, System::Kine | System::Tikv(_)) {
-        return Ok(());
-    }
-    give_back(stage).await?;
-    stage.extra("start/clean", "disk MiB, given back", stage.running.disk_bytes().map_or(0.0, mib));
-    let live_bytes = keys * u64::try_from(PODS.key(0).len() + value_bytes)?;
-    stage.extra("start/clean", "keys and values MiB", mib(live_bytes));
-    Ok(())
+    give_back(stage, "start/clean", keys, value_bytes).await
 }
 
 /// The start after a [`reboot`].
@@ -56,22 +47,6 @@ pub(super) async fn after_reboot(stage: &mut Stage<'_>, value_bytes: usize) -> R
     let took = reboot(stage).await?;
     stage.keep(REBOOT_ROW, started(took)?).await?;
     stage.extra(REBOOT_ROW, "start s", took.as_secs_f64());
-    Ok(())
-}
-
-fn mib(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
-}
-
-/// Has all history thrown away, and the space that it took given back.
-async fn give_back(stage: &mut Stage<'_>) -> Result<(), Error> {
-    let link = &stage.link;
-    let one = RangeRequest { key: PODS.key(0), limit: 1, ..RangeRequest::default() };
-    let answer: RangeResponse = link.connection(0)?.call(&link.range, &one).await?;
-    let revision = answer.header.ok_or("an answer has no header")?.revision;
-    compact(link, revision, true).await?;
-    let defragment = DefragmentRequest {};
-    let _: DefragmentResponse = link.connection(0)?.call(&link.defragment, &defragment).await?;
     Ok(())
 }
 

@@ -63,8 +63,6 @@ pub(super) async fn play(
     }
     // The next leader has them in memory already: that has to show.
     let objects = fill(stage, PODS, stage.scale.cold_keys, value_bytes).await?;
-    // The transactions of the filling have fetched the partitions back to the leader.
-    stage.running.spread().await?;
     let mut others = stage.running.endpoints.clone();
     let goes = others.remove(going.place);
     let _call = match going.unfinished {

@@ -255,7 +255,7 @@ async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, objects: &Rc<Obje
 
 /// One watch of all updates of these objects, which begin at the revision `from`. Returns how many they are.
 pub(super) async fn replay(link: &Link, objects: &Objects, from: i64, prev_kv: bool) -> Result<u64, Error> {
-    let mut stream = link.connection(0)?.begin::<WatchRequest>(&link.watch, None).await?;
+    let mut stream = link.reader()?.begin::<WatchRequest>(&link.watch, None).await?;
     stream.send(&watch(objects.kind, from, prev_kv))?;
     let (newest, updates, mut events, mut last) = (objects.newest(), objects.updates(), 0, 0);
     while last < newest {

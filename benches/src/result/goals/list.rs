@@ -144,7 +144,7 @@ pub(super) const GOALS: &[Goal] = &[
     Goal {
         what: "disk, × keys and values",
         bound: AtMost(1.2),
-        is_for: |it| is_of(it, &["start/clean"]),
+        is_for: |it| is_of(it, &["start/clean", "compaction/pods"]),
         number: |Round { measured, .. }| {
             Some(extra(measured, "disk MiB, given back")? / extra(measured, "keys and values MiB")?)
         },
