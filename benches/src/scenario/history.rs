@@ -113,12 +113,9 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
     }
     let objects = fill(stage, OTHERS, UPDATED_OBJECTS, value_bytes).await?;
     let every = stage.scale.compact_every;
-    // A disk that discards what was freed stalls for seconds after the store of the system before was removed, which would count as quiet.
-    SystemClock.sleep(every / 3).await;
-    let quiet = every * 2;
-    let pace = Pace { clients: UPDATE_CLIENTS, time: every * 4, rate: Some(UPDATES_PER_SEC) };
-    let (updates, link, began) = (updating(stage, &objects, pace), stage.link.clone(), SystemClock.now());
+    let (quiet, link) = (every * 2, stage.link.clone());
     let compactions = async {
+        let began = SystemClock.now();
         SystemClock.sleep_until(began + every).await;
         let mut target = objects.newest();
         for due in [quiet, every * 3] {
@@ -126,16 +123,30 @@ pub(super) async fn compaction(stage: &mut Stage<'_>, value_bytes: usize) -> Res
             compact(&link, target, false).await?;
             target = objects.newest();
         }
-        Ok::<_, Error>(())
+        Ok(())
     };
-    let mut standstills = Standstills::default();
+    updates_beside(stage, row, &objects, quiet, compactions).await.map(drop)
+}
+
+/// Measures steady updates of `objects`, their worst seconds and the disk. `compactions` is begun with them, and leaves them `quiet` for
+/// half of their time. Whether they came to their end.
+async fn updates_beside(
+    stage: &mut Stage<'_>,
+    row: &str,
+    objects: &Rc<Objects>,
+    quiet: Duration,
+    compactions: impl Future<Output = Result<(), Error>>,
+) -> Result<bool, Error> {
+    // A disk that discards what was freed stalls for seconds after the store of the system before was removed, which would count as quiet.
+    SystemClock.sleep(stage.scale.compact_every / 3).await;
+    let pace = Pace { clients: UPDATE_CLIENTS, time: quiet * 2, rate: Some(UPDATES_PER_SEC) };
+    let (updates, mut standstills) = (updating(stage, objects, pace), Standstills::default());
     let driven =
         async { tokio::try_join!(standstills.during(updates), compactions).map(|(driven, ())| driven) };
-    if let Some(driven) = stage.measure(row, driven).await? {
-        worst(stage, row, &driven, &standstills, usize::try_from(quiet.as_secs())?);
-    }
+    let Some(driven) = stage.measure(row, driven).await? else { return Ok(false) };
+    worst(stage, row, &driven, &standstills, usize::try_from(quiet.as_secs())?);
     stage.extra_disk(row);
-    Ok(())
+    Ok(true)
 }
 
 /// Updates while one compaction frees twice as much as there are pods; and what these take on the disk afterwards.
@@ -148,21 +159,15 @@ pub(super) async fn reclaiming(stage: &mut Stage<'_>, value_bytes: usize) -> Res
     update_each(stage, &pods).await?;
     update_each(stage, &pods).await?;
     stage.rest(written).await?;
-    let (quiet, before) = (stage.scale.compact_every, stage.running.disk_bytes());
-    SystemClock.sleep(quiet / 3).await;
-    let pace = Pace { clients: UPDATE_CLIENTS, time: quiet * 2, rate: Some(UPDATES_PER_SEC) };
-    let (updates, link) = (updating(stage, &others, pace), stage.link.clone());
+    let (quiet, before, link) = (stage.scale.compact_every, stage.running.disk_bytes(), stage.link.clone());
     let compaction = async {
         SystemClock.sleep(quiet).await;
         compact(&link, others.newest(), false).await
     };
-    let mut standstills = Standstills::default();
-    let driven =
-        async { tokio::try_join!(standstills.during(updates), compaction).map(|(driven, ())| driven) };
-    let Some(driven) = stage.measure(RECLAIMING_ROW, driven).await? else { return Ok(()) };
-    worst(stage, RECLAIMING_ROW, &driven, &standstills, usize::try_from(quiet.as_secs())?);
+    if !updates_beside(stage, RECLAIMING_ROW, &others, quiet, compaction).await? {
+        return Ok(());
+    }
     stage.extra(RECLAIMING_ROW, "disk MiB before", before.map_or(0.0, mib));
-    stage.extra_disk(RECLAIMING_ROW);
     give_back(stage, RECLAIMING_ROW, pods.len() + others.len(), value_bytes).await
 }
 
