@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
+	"os"
 	"time"
 
 	"github.com/pingcap/kvproto/pkg/metapb"
@@ -25,11 +27,16 @@ type cluster struct {
 }
 
 func newCluster(data string, stores int) (*cluster, error) {
+	// What cannot be read is told of by who opens it.
+	files, _ := os.ReadDir(data)
 	client, regions, _, err := testutils.NewMockTiKV(data, nil)
 	if err != nil {
 		return nil, fmt.Errorf("opening the data: %w", err)
 	}
 	c := &cluster{client: client, regions: regions, sizes: sizes{bytes: map[uint64]int{}}}
+	if len(files) == 0 {
+		c.gc.oldest = math.MaxUint64
+	}
 	if err := c.locked.load(client.MvccStore); err != nil {
 		return nil, err
 	}

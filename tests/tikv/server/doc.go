@@ -8,7 +8,8 @@
 //   - one-phase and async commit: a prewrite that asks for either fails;
 //   - a request whose key lies outside its region gets an Internal error where TiKV answers KeyNotInRegion;
 //   - ServerIsBusy comes by injection alone;
-//   - what garbage collection costs: it goes through all records at once, and every other request waits meanwhile;
+//   - what garbage collection costs: it goes through all records at once, and every other request waits meanwhile,
+//     unless all of them are younger than the safe point;
 //   - real time: timestamps follow the wall clock, sockets are real, and no schedule can be replayed.
 //
 // With [Options.InFrontOf] it stores nothing and passes all calls on to a real cluster, so that the same faults can be

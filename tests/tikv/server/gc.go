@@ -22,6 +22,15 @@ type safePoints struct {
 	services map[string]servicePoint
 	// asPD9 has gcWorker wait for the other services and never go back, as from PD 9.0 on. Before, it does both.
 	asPD9 bool
+	// oldest is the lowest start of a transaction that may have left records.
+	oldest uint64
+}
+
+// written notes that a transaction writes.
+func (p *safePoints) written(start uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.oldest = min(p.oldest, start)
 }
 
 type servicePoint struct {
@@ -69,13 +78,22 @@ func (s *pd) UpdateGCSafePoint(
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if r.GetSafePoint() > p.safe {
-		// A lock below the safe point is the mistake that this finds: the store refuses to collect over it.
-		if err := s.cluster.client.MvccStore.GC(nil, nil, r.GetSafePoint()); err != nil {
+		if err := s.cluster.collect(r.GetSafePoint()); err != nil {
 			return &pdpb.UpdateGCSafePointResponse{Header: refused(err.Error()), NewSafePoint: p.safe}, nil
 		}
 		p.safe = r.GetSafePoint()
 	}
 	return &pdpb.UpdateGCSafePointResponse{Header: header(), NewSafePoint: p.safe}, nil
+}
+
+// collect forgets what is not needed from a safe point on. Whoever calls it holds the lock of the safe points.
+func (c *cluster) collect(safe uint64) error {
+	// All calls wait meanwhile, 2 s for 150,000 pods: not for the first safe points of a store, which are older than it is.
+	if safe < c.gc.oldest {
+		return nil
+	}
+	// A lock below the safe point is the mistake that this finds: the store refuses to collect over it.
+	return c.client.MvccStore.GC(nil, nil, safe)
 }
 
 // UpdateServiceGCSafePoint registers how far a service allows to forget, and answers with the least of all. As for PD,

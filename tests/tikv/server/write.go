@@ -22,6 +22,7 @@ func (s *store) KvPrewrite(ctx context.Context, r *kvrpcpb.PrewriteRequest) (*kv
 	if r.TryOnePc || r.UseAsyncCommit {
 		return nil, errors.New("a prewrite asks for a one-phase or async commit, which a real TiKV would carry out")
 	}
+	s.cluster.gc.written(r.StartVersion)
 	locked := &s.cluster.locked
 	locked.mu.Lock()
 	defer locked.mu.Unlock()
