@@ -20,9 +20,14 @@ pub(crate) const CHECKSUM_LEN: usize = 4;
 
 /// Appends the checksum over `key` and the value so far, and freezes the value.
 pub(crate) fn seal(key: &[u8], mut value: BytesMut) -> Bytes {
-    let sum = checksum(key, &value);
-    value.put_u32_le(sum);
+    put_checksum(key, &mut value);
     value.freeze()
+}
+
+/// As [`seal`], for a value that is frozen by who made it.
+pub(crate) fn put_checksum(key: &[u8], value: &mut BytesMut) {
+    let sum = checksum(key, value);
+    value.put_u32_le(sum);
 }
 
 fn checksum(key: &[u8], value: &[u8]) -> u32 {

@@ -4,10 +4,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use model::{Key, KeyMeta, KeyRange, LeaseId, RangeEnd, Revision};
 
-use crate::codec::{Damaged, Reader, put_varint, seal, unseal};
+use crate::codec::{Damaged, Reader, put_checksum, put_varint, unseal};
 use crate::keyspace::{KeySpace, Kind, Span};
 
 const ENCODING: u8 = 1;
+/// What the value of an index record takes, as a rule: revisions below 2^35, and a lease id of any size.
+pub(crate) const VALUE_BYTES: usize = 32;
 
 impl KeySpace {
     /// Where the index record of `key` is.
@@ -39,10 +41,16 @@ impl KeySpace {
 
     /// The value of an index record.
     pub fn encode_index(&self, record_key: &[u8], meta: &KeyMeta) -> Bytes {
-        let mut value = BytesMut::with_capacity(32);
-        value.put_u8(ENCODING);
-        put_meta(&mut value, meta);
-        seal(self.sealed_part(record_key), value)
+        let mut value = BytesMut::with_capacity(VALUE_BYTES);
+        self.put_index(&mut value, record_key, meta);
+        value.freeze()
+    }
+
+    /// Writes that value into `empty`.
+    pub(crate) fn put_index(&self, empty: &mut BytesMut, record_key: &[u8], meta: &KeyMeta) {
+        empty.put_u8(ENCODING);
+        put_meta(empty, meta);
+        put_checksum(self.sealed_part(record_key), empty);
     }
 
     /// The user key and its facts that an index record holds.

@@ -49,9 +49,14 @@ impl KeySpace {
     /// A key of `kind` with room for `length` bytes behind it.
     pub(crate) fn key(&self, kind: Kind, length: usize) -> BytesMut {
         let mut key = BytesMut::with_capacity(self.prefix.len() + 1 + length);
-        key.extend_from_slice(&self.prefix);
-        key.put_u8(kind as u8);
+        self.begin_key(&mut key, kind);
         key
+    }
+
+    /// Appends what all keys of `kind` begin with.
+    pub(crate) fn begin_key(&self, to: &mut BytesMut, kind: Kind) {
+        to.extend_from_slice(&self.prefix);
+        to.put_u8(kind as u8);
     }
 
     /// Every key of `kind`.

@@ -23,7 +23,9 @@ pub mod log;
 pub mod map;
 pub mod meta;
 pub mod object;
+mod packer;
 pub mod system;
 
 pub use codec::Damaged;
 pub use keyspace::{BadPrefix, KeySpace, Span};
+pub use packer::Packer;

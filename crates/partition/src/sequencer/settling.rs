@@ -6,8 +6,8 @@ use std::sync::Arc;
 use base::Failure;
 use bytes::Bytes;
 use engine::{Batch, BatchClass, Write};
-use layout::KeySpace;
 use layout::log::{Body, PartitionId, Slot};
+use layout::{KeySpace, Packer};
 use model::{Change, ChangeKind, Event, Key, Revision};
 
 use super::{Command, Done, Evaluated, Reply, Round, Sequencer};
@@ -197,20 +197,21 @@ impl Sequencer {
 ///
 /// `before` lies above the revisions of all earlier batches.
 fn writes_of(pending: &[Pending], space: &KeySpace, before: Revision) -> Vec<Write> {
-    let mut writes = Vec::with_capacity(pending.len() * 2);
+    let mut writes = Vec::with_capacity(pending.len() * 2 + 1);
     // Most batches change each key once, and then there is nothing to look out for.
     let changed_again = pending.iter().any(|pending| pending.follows > before);
     let mut indexed = HashSet::new();
+    let mut packer = Packer::for_changes(space, pending.iter().map(|pending| &pending.object_key));
     for Pending { change, object_key, object, .. } in pending.iter().rev() {
         let object = object.clone().unwrap_or_else(|| space.encode_tombstone(object_key));
-        writes.push(Write::Put(object_key.clone(), object));
+        writes.push(Write::Put(packer.copy(object_key), object));
         if changed_again && !indexed.insert(&change.key) {
             continue;
         }
-        let index_key = space.index_key(change.key.as_slice());
+        let index_key = packer.index_key(change.key.as_slice());
         writes.push(match &change.kind {
             ChangeKind::Put(meta) => {
-                let record = space.encode_index(&index_key, meta);
+                let record = packer.encode_index(&index_key, meta);
                 Write::Put(index_key, record)
             }
             ChangeKind::Delete => Write::Delete(index_key),
