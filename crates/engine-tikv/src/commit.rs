@@ -13,7 +13,7 @@ use crate::limits::{COMMIT_TIME_MAX, SETTLE_TIME_MAX};
 use crate::retry::Tries;
 use crate::shared::Shared;
 use crate::transaction::{Lane, Mutations, Transaction};
-use crate::unavailable::UNAVAILABLE;
+use crate::unavailable::{Looker, UNAVAILABLE};
 
 /// What became of one transaction.
 #[derive(Debug)]
@@ -42,10 +42,12 @@ impl Shared {
     /// See [`engine::Engine::commit`].
     pub(crate) async fn commit_batch(&self, batch: &Batch) -> Result<(), CommitError> {
         let keys = || batch.writes.iter().map(|write| write.key().clone()).collect();
+        // What has revisions has a slot.
+        let looker = if inserts(batch).next().is_some() { Looker::Awaited } else { Looker::Background };
         tokio::select! {
             biased;
             committed = self.commit_in_tries(batch) => committed,
-            never = self.look_for_unavailable(keys), if batch.is_impatient => match never {},
+            never = self.look_for_unavailable(keys, looker), if batch.is_impatient => match never {},
         }
     }
 

@@ -19,7 +19,7 @@ use crate::shared::{Shared, age, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
 use crate::standstill::{OnStandstill, Watch};
 use crate::transaction::Lane;
-use crate::unavailable::{UNAVAILABLE, await_answers, survey};
+use crate::unavailable::{Looker, UNAVAILABLE, await_answers, survey};
 
 /// The engine on a TiKV cluster. Cheap to share; several may use a cluster at the same time, in one process or many.
 ///
@@ -144,7 +144,7 @@ impl Engine for TikvEngine {
             biased;
             _ = self.shared.transactions.unavailable().wait_for(needs) => Err(ReadError::Unavailable(UNAVAILABLE.to_owned())),
             read = self.get_many(keys) => read,
-            never = self.shared.look_for_unavailable(|| keys.to_vec()) => match never {},
+            never = self.shared.look_for_unavailable(|| keys.to_vec(), Looker::Awaited) => match never {},
         }
     }
 

@@ -40,7 +40,7 @@ use crate::limits::{
     BULK_BATCH_BYTES_MIN, COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, SAFE_AGE_MAX,
     SECONDARIES_TIME_MAX,
 };
-use crate::pd::Pd;
+use crate::pd::{Located, Pd};
 use crate::shared::{age, numbered};
 use crate::unavailable::{UNAVAILABLE, Unavailable};
 
@@ -143,6 +143,11 @@ impl Transactions {
         let read = BatchGetRequest { version: start.version(), ..BatchGetRequest::default() };
         let sender = Sender { routes: self.routes_of_reads.clone(), lane: Lane::Normal, client, start };
         sender.probe(&read, &Mutation::of_key(key)).await
+    }
+
+    /// Reads and probes of a region go where PD has just said, if it knows a leader.
+    pub(crate) fn read_from(&self, located: Located) {
+        self.routes_of_reads.keep(located);
     }
 
     /// The region of this key may have another leader than a commit has last heard of: one that was given up found nothing out.

@@ -29,10 +29,21 @@ pub(crate) const UNAVAILABLE: &str = "a region of TiKV that it needs does not an
 /// See the module.
 pub(crate) struct Unavailable {
     known: watch::Sender<Known>,
-    /// A permit for each commit or read that is looking.
+    /// A permit for each [`Looker::Awaited`] that is looking.
     looking: Semaphore,
+    /// And one for all of [`Looker::Background`].
+    looking_in_background: Semaphore,
     /// See [`Unavailable::suspect_more`].
     suspected: Notify,
+}
+
+/// Who has taken long, and looks for the reason.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Looker {
+    /// Revisions are not shown until it is done.
+    Awaited,
+    /// It reclaims. Such batches come by the dozen, each with hundreds of regions, and must not keep the others from looking.
+    Background,
 }
 
 #[derive(Default)]
@@ -46,16 +57,10 @@ struct Known {
 #[derive(Clone)]
 struct Region {
     id: u64,
-    /// As it was when it was found.
+    /// As PD has said last.
     span: KeySpan,
     /// What it is asked for.
     key: Bytes,
-}
-
-impl Region {
-    fn of(Located { id, span, .. }: Located, key: Bytes) -> Region {
-        Region { id, span: KeySpan { start: span.start, end: span.end }, key }
-    }
 }
 
 impl Unavailable {
@@ -63,6 +68,7 @@ impl Unavailable {
         Unavailable {
             known: watch::Sender::default(),
             looking: Semaphore::new(LOOKING_COMMITS_MAX),
+            looking_in_background: Semaphore::new(1),
             suspected: Notify::new(),
         }
     }
@@ -104,13 +110,14 @@ impl Unavailable {
         });
     }
 
-    /// Adds regions, or takes some out.
+    /// Adds regions, takes some out, or replaces them.
     fn change(&self, change: impl FnOnce(&mut HashMap<u64, Region>)) {
         self.known.send_if_modified(|Known { regions, spans }| {
-            let before = regions.len();
+            let count = regions.len();
             change(regions);
-            *spans = regions.values().map(|region| region.span.clone()).collect();
-            regions.len() != before
+            let before =
+                std::mem::replace(spans, regions.values().map(|region| region.span.clone()).collect());
+            regions.len() != count || *spans != before
         });
     }
 }
@@ -118,17 +125,26 @@ impl Unavailable {
 impl Shared {
     /// For beside a commit or a read of these `keys`: asks their regions again and again, once that has taken long. A leader that has lost
     /// its followers still answers reads for some seconds.
-    pub(crate) async fn look_for_unavailable(&self, keys: impl Fn() -> Vec<Bytes>) -> Infallible {
+    pub(crate) async fn look_for_unavailable(
+        &self,
+        keys: impl Fn() -> Vec<Bytes>,
+        looker: Looker,
+    ) -> Infallible {
         let unavailable = self.transactions.unavailable();
+        let turns = match looker {
+            Looker::Awaited => &unavailable.looking,
+            Looker::Background => &unavailable.looking_in_background,
+        };
         loop {
             self.config.clock.sleep(LOOK_AFTER).await;
-            if let Ok(_turn) = unavailable.looking.try_acquire() {
+            if let Ok(_turn) = turns.try_acquire() {
+                // With the first one: to ask hundreds in turns may take longer than a commit lasts.
+                let at_each = || unavailable.suspect_more();
+                let look = async {
+                    self.find_silent(self.regions_of(keys()).await, PROBES_AT_ONCE_MAX, at_each).await
+                };
                 // Boxed: it is large and rare.
-                let look =
-                    async { self.find_silent(self.regions_of(keys()).await, PROBES_AT_ONCE_MAX).await };
-                if Box::pin(look).await {
-                    unavailable.suspect_more();
-                }
+                Box::pin(look).await;
             }
         }
     }
@@ -146,19 +162,19 @@ impl Shared {
         waited.map(drop).map_err(|_| ReadError::Unavailable(UNAVAILABLE.to_owned()))
     }
 
-    /// Those of the regions that do not answer are unavailable from now on. Whether there are any.
-    async fn find_silent(&self, regions: Vec<Region>, at_once: usize) -> bool {
+    /// Those of the regions that do not answer are unavailable when all were asked. `at_each` is called as soon as one is found.
+    async fn find_silent(&self, regions: Vec<Region>, at_once: usize, at_each: impl Fn()) {
         let probe = |region: Region| async {
             self.why_silent(&region, REQUEST_TIME_MAX).await.map(|error| (region, error))
         };
         let probes = stream::iter(Vec::from_iter(regions.into_iter().map(probe)));
-        let silent: Vec<_> = probes.buffer_unordered(at_once).filter_map(ready).collect().await;
+        let silent: Vec<_> =
+            probes.buffer_unordered(at_once).filter_map(ready).inspect(|_| at_each()).collect().await;
         if silent.is_empty() {
-            return false;
+            return;
         }
         self.note_unreached(silent.iter().map(|(region, _)| region.key.as_ref()).collect());
         self.transactions.unavailable().add(silent);
-        true
     }
 
     /// Asks the regions of `span`, as far as PD says which they are.
@@ -168,9 +184,9 @@ impl Shared {
             let next = page.last().and_then(|last| last.span.end.clone());
             let region = |located: Located| {
                 let key = located.span.start.clone().max(span.start.clone());
-                Region::of(located, key)
+                self.region_to_ask(located, key)
             };
-            self.find_silent(page.into_iter().map(region).collect(), REGIONS_PER_ASK).await;
+            self.find_silent(page.into_iter().map(region).collect(), REGIONS_PER_ASK, || ()).await;
             let Some(start) = next else { return };
             span.start = start;
             if is_empty(&span) {
@@ -182,8 +198,18 @@ impl Shared {
     /// As PD has them now, and as far as it says: a border that is out of date would hold up the wrong keys.
     async fn regions_of(&self, keys: Vec<Bytes>) -> Vec<Region> {
         // A copy: it may share its memory with a whole request.
-        let region = |(located, key): (Located, Bytes)| Region::of(located, Bytes::copy_from_slice(&key));
+        let region =
+            |(located, key): (Located, Bytes)| self.region_to_ask(located, Bytes::copy_from_slice(&key));
         self.pd.clone().locate_all(keys).map(region).collect().await
+    }
+
+    /// A probe goes to the leader that PD has just named. The one of the last read, hours ago, may hang and lead nothing; and a second
+    /// question may find PD away. Either would make a healthy region seem silent.
+    fn region_to_ask(&self, located: Located, key: Bytes) -> Region {
+        let span = KeySpan { start: located.span.start.clone(), end: located.span.end.clone() };
+        let region = Region { id: located.id, span, key };
+        self.transactions.read_from(located);
+        region
     }
 
     async fn why_silent(&self, region: &Region, time_max: Duration) -> Option<String> {
@@ -193,14 +219,19 @@ impl Shared {
         }
     }
 
-    async fn until_it_answers(&self, region: Region, turns: &Semaphore) -> u64 {
+    /// Asks a region until it answers, or was split or merged: then the one that has its key now is told beside its id.
+    async fn until_it_answers(&self, region: Region, turns: &Semaphore) -> (u64, Option<Region>) {
         loop {
             // Never closed.
             let turn = turns.acquire().await;
             // Longer than a request or a connection may take: only one that has failed has PD asked who leads by now.
             if self.closed().is_some() || self.why_silent(&region, TRY_TIME_MAX).await.is_none() {
                 self.transactions.forget_leader(&region.key);
-                return region.id;
+                return (region.id, None);
+            }
+            let now = self.regions_of(vec![region.key.clone()]).await.pop();
+            if let Some(now) = now.filter(|now| now.span != region.span) {
+                return (region.id, Some(now));
             }
             drop(turn);
             // No commit is tried there any more, which would see to this. Each by itself: other servers may reach some of them.
@@ -219,17 +250,27 @@ pub(crate) async fn await_answers(shared: Arc<Shared>) {
         for region in changes.borrow_and_update().regions.values().filter(|region| asked.insert(region.id)) {
             answers.push(shared.until_it_answers(region.clone(), &turns));
         }
-        let id = tokio::select! {
+        let (id, successor) = tokio::select! {
             biased;
-            Some(id) = answers.next() => id,
+            Some(ended) = answers.next() => ended,
             _ = changes.changed() => continue,
         };
         if shared.closed().is_some() {
             return;
         }
         asked.remove(&id);
-        unavailable.change(|regions| drop(regions.remove(&id)));
-        info!(region = id, "a region of TiKV answers again");
+        match &successor {
+            Some(now) => {
+                info!(region = id, now = now.id, "a region of TiKV that does not answer has other borders");
+                // The keys that it has lost may be in one that is down too.
+                unavailable.suspect_more();
+            }
+            None => info!(region = id, "a region of TiKV answers again"),
+        }
+        unavailable.change(|regions| {
+            regions.remove(&id);
+            regions.extend(successor.map(|now| (now.id, now)));
+        });
     }
 }
 

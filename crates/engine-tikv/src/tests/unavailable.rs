@@ -1,12 +1,13 @@
 //! One region does not answer, and the others do (ADR 0054).
 
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine, KeySpan, ReadError};
+use engine::{Batch, BatchClass, CommitError, Engine, KeySpan, ReadError, Write};
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 
 use super::cluster::{Cluster, batch_of, values};
 use super::left_locks::leave_uncommitted;
-use crate::limits::LONG_READS_BYTES_MAX;
+use crate::limits::{LONG_READS_BYTES_MAX, LOOKING_COMMITS_MAX};
 use crate::unavailable::UNAVAILABLE;
 use crate::{Config, TikvEngine};
 
@@ -108,6 +109,49 @@ async fn with_one_region_all_others_of_the_store_are_found_and_none_beside_it() 
     assert!(is_refused(&engine, impatient(&slot, &[&down])).await);
     let spans = engine.shared().transactions.unavailable().wait_for(|spans| spans.contains(&last)).await;
     assert!(spans.contains(&down) && !spans.contains(&foreign));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_survey_takes_no_region_for_silent_because_pd_has_gone_away_behind_its_answer() {
+    let cluster = Cluster::with_faults();
+    let [slot, _, down, _] = regions(&cluster).await;
+    let records = Some(KeySpan { start: slot, end: Some(cluster.key("zz")) });
+    let engine = cluster.connect_with(Config { records, ..cluster.config() }).await;
+    take_down(&cluster, &down, "notleader").await;
+    cluster.admin("/inject?method=GetRegion&kind=refuse&count=1000000").await;
+    let unavailable = engine.shared().transactions.unavailable();
+    unavailable.suspect_more();
+    assert_eq!(unavailable.wait_for(|spans| spans.contains(&down)).await.len(), 1);
+}
+
+/// Here the lower half keeps the id, and with it the fault.
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_are_split_off_a_region_that_is_down_are_written_again() {
+    let cluster = Cluster::in_memory();
+    let ([slot, _, down, _], engine) = (regions(&cluster).await, cluster.connect().await);
+    take_down(&cluster, &down, "notleader").await;
+    assert!(is_refused(&engine, impatient(&slot, &[&down])).await);
+    let upper = cluster.key("p");
+    cluster.split(&upper).await;
+    let spans = engine.shared().transactions.unavailable().wait_for(|spans| !spans.contains(&upper)).await;
+    assert!(spans.contains(&down));
+    assert_eq!(engine.commit(impatient(&slot, &[&upper])).await, Ok(()));
+    cluster.admin("/clear").await;
+    until_only(&engine, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_that_reclaim_look_one_at_a_time_and_leave_the_turns_to_those_that_are_waited_for() {
+    let cluster = Cluster::with_faults();
+    let ([_, _, down, _], engine) = (regions(&cluster).await, cluster.connect().await);
+    take_down(&cluster, &down, "stall").await;
+    let deleting = |number| {
+        let writes = vec![Write::Delete(cluster.key(&format!("n{number}")))];
+        is_refused(&engine, Batch { writes, class: BatchClass::Reclaim, is_impatient: true })
+    };
+    assert_eq!(join_all((0..LOOKING_COMMITS_MAX).map(deleting)).await, [true; LOOKING_COMMITS_MAX]);
+    assert!(engine.unavailable().contains(&down));
+    assert!(cluster.calls("KvBatchGet").await < LOOKING_COMMITS_MAX as u64);
 }
 
 /// The search would wait for that region, and all reads of the newest for the batch.

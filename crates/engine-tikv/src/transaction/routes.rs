@@ -95,12 +95,15 @@ impl Routes {
             return Ok(route);
         }
         let located = self.pd.locate(key).await?;
-        if located.leader.is_none() {
-            return Err(PdError(format!("region {} has no leader", located.id)));
-        }
-        let route = Route::from(located);
+        let id = located.id;
+        self.keep(located).ok_or_else(|| PdError(format!("region {id} has no leader")))
+    }
+
+    /// Goes by what PD has said of a region from now on, unless that names no leader.
+    pub(super) fn keep(&self, located: Located) -> Option<Route> {
+        let route = located.leader.is_some().then(|| Route::from(located))?;
         self.regions.lock().insert(route.span.clone(), route.clone());
-        Ok(route)
+        Some(route)
     }
 
     /// Cuts keys, which are in order, at the borders of regions. After an error the others are left in `rest`.
