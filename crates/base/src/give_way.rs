@@ -24,6 +24,30 @@ pub fn give_way() {
     EVEN_AT.with(|even_at| within_share(even_at, &SystemClock, std::thread::yield_now));
 }
 
+/// Calls [`give_way`] at even distances in bulk work that has no steps of its own.
+#[derive(Debug)]
+pub struct GivingWay {
+    every: usize,
+    done: usize,
+}
+
+impl GivingWay {
+    /// After so many units of work, which should take less than a millisecond.
+    pub const fn every(units: usize) -> GivingWay {
+        GivingWay { every: units, done: 0 }
+    }
+
+    /// Counts what was done since the last call.
+    #[inline]
+    pub fn after(&mut self, units: usize) {
+        self.done += units;
+        if self.done >= self.every {
+            self.done = 0;
+            give_way();
+        }
+    }
+}
+
 fn within_share(even_at: &Cell<Duration>, clock: &impl Clock, give: impl FnOnce()) {
     let begun = clock.now();
     if even_at.get() < begun + GIVEN_OVER {

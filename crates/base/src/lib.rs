@@ -19,7 +19,7 @@ mod trace;
 mod window;
 
 pub use clock::{Clock, ManualClock, SystemClock, before, time_of_day};
-pub use give_way::give_way;
+pub use give_way::{GivingWay, give_way};
 pub use long_work::without_holding_up;
 pub use others_first::OthersFirst;
 pub use outbox::{Connected, Outbox, outbox};

@@ -4,7 +4,7 @@ use std::thread::JoinHandle;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use engine::{Batch, CommitError, Engine, FilePlace, KeySpan, ReadError, Snapshot, Usage, Verified};
+use engine::{Batch, CommitError, Engine, FilePlace, KeySpan, Limits, ReadError, Snapshot, Usage, Verified};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -24,6 +24,8 @@ use crate::writer::Writer;
 
 /// The split points that are given at most, whatever is asked for: each is worth a scan of its own.
 const PIECES_MAX: usize = 1024;
+/// To stage and apply so many deletions takes the writer half a millisecond, and a client's write may wait for two such batches.
+const BACKGROUND_RECORDS: usize = 256;
 
 /// An engine on one directory of this machine. Dropping it closes it; [`Engine::close`] does so without blocking
 /// the thread.
@@ -159,6 +161,10 @@ impl Engine for EmbeddedEngine {
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
         snapshot::get_many(&self.shared, keys, None, Reach::Around).await
+    }
+
+    fn limits(&self) -> Limits {
+        Limits { background_records: BACKGROUND_RECORDS, ..Limits::NONE }
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {

@@ -6,7 +6,7 @@ mod draft;
 
 use std::io;
 
-use base::give_way;
+use base::{GivingWay, give_way};
 use bytes::Bytes;
 
 use crate::format::{
@@ -26,7 +26,7 @@ const BLOCK_BYTES: usize = 64 << 10;
 /// The largest block that is believed: one entry may be larger than a block by its key.
 const BLOCK_BYTES_MAX: usize = (1 << 30) + BLOCK_BYTES;
 /// Less than a millisecond's worth. A hint takes tens of them, and a write that is woken on its core would wait for that (ADR 0036).
-const COMPARISONS_PER_TURN: u64 = 1 << 14;
+const COMPARISONS_PER_TURN: usize = 1 << 13;
 /// How the name begins under which a hint is written before it is complete.
 pub(crate) const HINT_PREFIX: &str = "hint-";
 
@@ -153,17 +153,17 @@ impl Gather {
     /// The newest record of each key, sorted.
     pub(crate) fn finish(self) -> Items {
         let Items { bytes, mut packed } = self.0;
-        let mut comparisons = 0_u64;
+        let mut giving_way = GivingWay::every(COMPARISONS_PER_TURN);
         // The newest first among equals, which are then dropped.
         packed.sort_unstable_by(|one, other| {
-            comparisons += 1;
-            if comparisons.is_multiple_of(COMPARISONS_PER_TURN) {
-                give_way();
-            }
+            giving_way.after(1);
             let newer = (other.seq, other.position).cmp(&(one.seq, one.position));
             one.key(&bytes).cmp(other.key(&bytes)).then(newer)
         });
-        packed.dedup_by(|later, kept| later.key(&bytes) == kept.key(&bytes));
+        packed.dedup_by(|later, kept| {
+            giving_way.after(1);
+            later.key(&bytes) == kept.key(&bytes)
+        });
         Items { bytes, packed }
     }
 }
@@ -215,13 +215,8 @@ pub(crate) fn read_segment(file: &dyn File) -> Result<Drafted, WalkError> {
     let header = read_header(file)?;
     let mut walker = Walker::new(file, header).map_err(WalkError::Io)?;
     let mut records = draft::room_for(file.len().map_err(WalkError::Io)?);
-    let mut given_way_at = 0;
     while let Some(frame) = walker.next_of_sealed()? {
         records.add(&frame)?;
-        if walker.at >= given_way_at + BLOCK_BYTES as u64 {
-            given_way_at = walker.at;
-            give_way();
-        }
     }
     Ok(Drafted { summary: Summary { header, end: walker.at, last_seq: walker.seq - 1 }, records })
 }

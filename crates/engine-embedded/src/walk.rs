@@ -2,6 +2,8 @@
 
 use std::io;
 
+use base::GivingWay;
+
 use crate::format::{
     BODY_LEN_MAX, FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader, FrameKind, SEGMENT_HEADER_LEN, SegmentHeader,
 };
@@ -9,6 +11,8 @@ use crate::fs::File;
 
 /// Bytes that are read at once.
 const WINDOW: usize = 1 << 20;
+/// Who walks beside the writer offers its core after so many bytes (ADR 0036).
+const BYTES_PER_TURN: usize = 64 << 10;
 
 /// Why a frame could not be read.
 #[derive(Debug)]
@@ -32,6 +36,7 @@ pub(crate) struct Walker<'f> {
     pub(crate) sealed: bool,
     window: Vec<u8>,
     window_start: u64,
+    giving_way: GivingWay,
 }
 
 /// A frame that was read.
@@ -69,7 +74,8 @@ impl<'f> Walker<'f> {
         (at, seq): (u64, u64),
         end: u64,
     ) -> Walker<'f> {
-        Walker { file, len: end, header, at, seq, sealed: false, window: Vec::new(), window_start: 0 }
+        let (window, giving_way) = (Vec::new(), GivingWay::every(BYTES_PER_TURN));
+        Walker { file, len: end, header, at, seq, sealed: false, window, window_start: 0, giving_way }
     }
 
     /// The next frame, checked; `None` behind the footer (a power loss may have left allocated space there) and
@@ -101,6 +107,7 @@ impl<'f> Walker<'f> {
         if let Err(damage) = header.check(body) {
             return bad(damage.0);
         }
+        self.giving_way.after(FRAME_HEADER_LEN + body_len);
         self.at = body_start + body_len as u64;
         self.seq += 1;
         self.sealed = header.kind == FrameKind::Footer;

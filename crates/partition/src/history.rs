@@ -11,6 +11,8 @@ use older::OlderVersions;
 
 /// The index keeps versions beyond history within as many bytes again, up to these: of some 70,000 changes, however large their values are.
 const OLDER_VERSIONS_BYTES_MAX: usize = 16 << 20;
+/// So many batches tell how much clients write at present: a lull between two of them does not.
+const AVERAGED_BATCHES: usize = 256;
 
 /// The newest batches of a partition, in memory: what watchers read, and how far back the index tells old states.
 #[derive(Debug)]
@@ -62,6 +64,12 @@ impl History {
     /// The newest batches, the newest first.
     pub(crate) fn newest(&self) -> impl Iterator<Item = &EventBatch> {
         self.batches.iter().rev().map(AsRef::as_ref)
+    }
+
+    /// How many events the newest batches have on average, if there are any.
+    pub(crate) fn events_per_batch(&self) -> Option<usize> {
+        let events: usize = self.newest().take(AVERAGED_BATCHES).map(|batch| batch.events.len()).sum();
+        (!self.batches.is_empty()).then(|| events.div_ceil(self.batches.len().min(AVERAGED_BATCHES)))
     }
 
     /// The batch that has what came next after `revision`; none when that is forgotten, or has not happened.
@@ -151,6 +159,6 @@ mod tests {
         let mut history = History::new(Revision::new(1), 100);
         assert!(history.push(batch(2, 1_000), &mut Index::default()).is_empty());
         assert_eq!(history.push(batch(3, 1_000), &mut Index::default()).len(), 1);
-        assert_eq!(history.floor(), Revision::new(2));
+        assert_eq!((history.floor(), history.events_per_batch()), (Revision::new(2), Some(1)));
     }
 }

@@ -14,9 +14,10 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Clock, Failure, PlantedBug, is_planted};
+use base::{Clock, Failure, GivingWay, PlantedBug, is_planted, without_holding_up};
+use bytes::Bytes;
 use engine::{Batch, BatchClass, CommitError, Scan, Snapshot, Write};
-use layout::log::{Body, LogRecord, PartitionId, Slot};
+use layout::log::{Body, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::Reclaimed;
 use model::Revision;
@@ -40,6 +41,10 @@ pub(crate) const LOG_BYTES_PER_STEP_MAX: usize = 4 << 20;
 pub(crate) const SLOTS_PER_LOOK_MAX: usize = 16;
 /// How long to wait after the engine refused a step.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// And while a part of it is unavailable: a step that needs that part is refused at once, and each try reads its slots anew.
+const RETRY_IN_OUTAGE_AFTER: Duration = Duration::from_secs(10);
+/// Slots of so many bytes take about a quarter of a millisecond to decode, and as long to plan.
+const LOG_BYTES_PER_TURN: usize = 128 << 10;
 
 /// How far a compaction has been carried out: everything that the compacted revision named here has freed is gone,
 /// but for what readers held.
@@ -155,7 +160,8 @@ impl Reclaimer {
                 Err(ReadFailure::Closed(reason)) => return Err(Failure { task: "reclaim", reason }),
                 Err(error) => {
                     warn!(partition = self.partition.0, error = %error, "reclaiming is held up");
-                    self.clock.sleep(RETRY_AFTER).await;
+                    let is_outage = !self.shared.engine.unavailable().is_empty();
+                    self.clock.sleep(if is_outage { RETRY_IN_OUTAGE_AFTER } else { RETRY_AFTER }).await;
                 }
             }
         }
@@ -176,12 +182,10 @@ impl Reclaimer {
             Err(ReadFailure::Corrupt(error)) => warn!(error, "a record is damaged, until the next slots go"),
             recorded => self.agree_with(recorded?).await?,
         }
-        let (slots, has_more) = self.slots(snapshot).await?;
-        let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
-        let background_records = self.shared.engine.limits().background_records;
-        let size = deletes_per_batch(&slots, self.shared.look_up(PartitionMap::count), background_records);
-        let mut plan = Plan::of((&self.shared.space, self.partition), &slots, spared, self.freed, size);
-        drop(slots);
+        let (records, has_more) = self.next_records(snapshot).await?;
+        let bytes: usize = records.iter().map(|(_, value)| value.len()).sum();
+        let (mut plan, is_cut) =
+            without_holding_up(bytes > LOG_BYTES_PER_TURN, || self.plan(records, horizon))?;
         if !plan.parts.is_empty()
             && !is_planted(PlantedBug::ReclaimsBeforeParent)
             && !self.ancestors_are_done().await?
@@ -198,7 +202,7 @@ impl Reclaimer {
         }
         self.interrupted = None;
         self.freed = plan.freed.or(self.freed);
-        Ok(match has_more && plan.freed.is_some() {
+        Ok(match (has_more || is_cut) && plan.freed.is_some() {
             true => Stepped::More,
             false if horizon < compacted => {
                 self.held_at = Some(horizon);
@@ -222,7 +226,7 @@ impl Reclaimer {
     async fn commit(&mut self, Part { deletes, through }: Part) -> Result<(), ReadFailure> {
         let (space, id) = (&self.shared.space, self.partition);
         let reclaimed = through.map(|slot| Reclaimed { changes_through: slot, trimmed_through: slot });
-        let mut batch = Batch { class: BatchClass::Reclaim, ..Batch::new() };
+        let mut batch = reclaiming_batch();
         if let Some(reclaimed) = reclaimed {
             batch.put(space.reclaimed_key(id), space.encode_reclaimed(id, reclaimed));
         }
@@ -273,29 +277,47 @@ impl Reclaimer {
         Ok(true)
     }
 
-    /// The next slots, and whether there are more behind them.
-    async fn slots(
+    /// The records of the next slots, and whether there are more behind them.
+    async fn next_records(
         &self,
         snapshot: Box<dyn Snapshot>,
-    ) -> Result<(Vec<(Slot, LogRecord)>, bool), ReadFailure> {
-        let space = &self.shared.space;
-        let span = space.log_span(self.partition, self.reclaimed.changes_through.next());
+    ) -> Result<(Vec<(Bytes, Bytes)>, bool), ReadFailure> {
+        let span = self.shared.space.log_span(self.partition, self.reclaimed.changes_through.next());
         let mut pages = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX).pages();
-        let mut slots = Vec::new();
+        let mut records = Vec::new();
         // A slot can be dealt with only together with the one behind it.
-        while slots.len() < 2
+        while records.len() < 2
             && let Some(page) = pages.next(snapshot.as_ref()).await?
         {
-            for (key, value) in page {
-                let (_, slot) = space.decode_log_key(&key)?;
-                match space.decode_log(&key, &value) {
-                    Ok(record) => slots.push((slot, record)),
-                    // What lies before the damage is dealt with: partitions that were split off there wait for that.
-                    Err(_) if slots.len() >= 2 => return Ok((slots, true)),
-                    Err(damage) => return Err(damage.into()),
-                }
-            }
+            records.extend(page);
         }
-        Ok((slots, pages.has_more()))
+        Ok((records, pages.has_more()))
     }
+
+    /// What these slots have freed below `horizon`, and whether a damaged one has cut them short. Of a full step that takes some 10 ms.
+    fn plan(&self, records: Vec<(Bytes, Bytes)>, horizon: Revision) -> Result<(Plan, bool), ReadFailure> {
+        let (space, count) = (&self.shared.space, records.len());
+        let (mut slots, mut giving_way) = (Vec::new(), GivingWay::every(LOG_BYTES_PER_TURN));
+        for (key, value) in records {
+            let (_, slot) = space.decode_log_key(&key)?;
+            match space.decode_log(&key, &value) {
+                Ok(record) => slots.push((slot, record)),
+                // What lies before the damage is dealt with: partitions that were split off there wait for that.
+                Err(_) if slots.len() >= 2 => break,
+                Err(damage) => return Err(damage.into()),
+            }
+            giving_way.after(value.len());
+        }
+        let spared = if is_planted(PlantedBug::ReclaimsTooMuch) { horizon.next() } else { horizon };
+        let (partitions, now) =
+            (self.shared.look_up(PartitionMap::count), self.shared.state.read().history.events_per_batch());
+        let size = deletes_per_batch(&slots, now, partitions, self.shared.engine.limits().background_records);
+        Ok((Plan::of((space, self.partition), &slots, spared, self.freed, size), slots.len() < count))
+    }
+}
+
+/// An empty batch for deletions of what is freed. It is impatient: while it waited for a region that is down, it would hold a turn,
+/// and locks in the other regions that readers meet.
+pub(crate) fn reclaiming_batch() -> Batch {
+    Batch { writes: Vec::new(), class: BatchClass::Reclaim, is_impatient: true }
 }

@@ -2,13 +2,13 @@
 //! it goes when somebody asks for all the space that there is. Else a store that is full could stay so: to compact further takes
 //! a newer revision, and that takes a write.
 
-use engine::{Batch, BatchClass, CommitError, Scan, Write};
+use engine::{Batch, CommitError, Scan, Write};
 use layout::log::{Body, PartitionId};
 use model::Revision;
 use tracing::warn;
 
 use crate::error::ReadFailure;
-use crate::reclaim::{DELETES_PER_BATCH_MAX, LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX};
+use crate::reclaim::{DELETES_PER_BATCH_MAX, LOG_BYTES_PER_STEP_MAX, SLOTS_PER_STEP_MAX, reclaiming_batch};
 use crate::records::reclaimed_of;
 use crate::state::Shared;
 
@@ -55,11 +55,7 @@ impl Shared {
     async fn delete_all(&self, mut deletes: Vec<Write>) -> Result<(), ReadFailure> {
         while !deletes.is_empty() {
             let rest = deletes.split_off(deletes.len().min(DELETES_PER_BATCH_MAX));
-            let batch = Batch {
-                writes: std::mem::replace(&mut deletes, rest),
-                class: BatchClass::Reclaim,
-                ..Batch::new()
-            };
+            let batch = Batch { writes: std::mem::replace(&mut deletes, rest), ..reclaiming_batch() };
             match self.engine.commit(batch).await {
                 Ok(()) => {}
                 Err(CommitError::Closed(reason)) => return Err(ReadFailure::Closed(reason)),

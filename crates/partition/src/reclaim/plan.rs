@@ -1,6 +1,6 @@
 //! What some slots of a log have freed, in the batches that delete it: the objects in the order of their keys, then the slots.
 
-use base::{PlantedBug, is_planted};
+use base::{GivingWay, PlantedBug, is_planted};
 use bytes::Bytes;
 use layout::KeySpace;
 use layout::log::{Body, LogRecord, PartitionId, Slot};
@@ -10,11 +10,17 @@ use super::{DELETES_PER_BATCH_MAX, RECLAIMING_AT_ONCE_MAX};
 
 /// One batch gives back what so many batches of clients have freed: so reclaiming is that much faster than they were.
 const SLOTS_PER_BATCH: usize = 8;
+/// Less than a millisecond's worth, of which a plan takes tens (ADR 0036).
+const COMPARISONS_PER_TURN: usize = 1 << 13;
+/// To make the keys of what a change has freed takes about as long as so many.
+const COMPARISONS_PER_CHANGE: usize = 8;
 
 /// How many records a batch should delete of what these slots have freed, in a store of so many partitions: the engine's
-/// `background_records`, unless it takes more to stay ahead of the clients.
+/// `background_records`, unless it takes more to stay ahead of the clients. That goes by the changes in their batches then, or `now` where
+/// these are fewer: a burst is over by the time that it is compacted.
 pub(super) fn deletes_per_batch(
     slots: &[(Slot, LogRecord)],
+    now: Option<usize>,
     partitions: usize,
     background_records: usize,
 ) -> usize {
@@ -22,8 +28,9 @@ pub(super) fn deletes_per_batch(
         Body::Changes(changes) => changes.len(),
         _ => 0,
     };
+    let then = slots.iter().map(changes).sum::<usize>().div_ceil(slots.len().max(1));
     // By and large each change frees one record, and the slot is one.
-    let of_a_slot = 1 + slots.iter().map(changes).sum::<usize>().div_ceil(slots.len().max(1));
+    let of_a_slot = 1 + now.map_or(then, |now| now.min(then));
     // All are written at once, and reclaimed in turns.
     let turns = partitions.div_ceil(RECLAIMING_AT_ONCE_MAX);
     (of_a_slot * SLOTS_PER_BATCH * turns).max(background_records).min(DELETES_PER_BATCH_MAX)
@@ -82,8 +89,15 @@ impl Plan {
             }
         }
         // TiKV takes two entries of a Raft log for each region that a batch touches. Stable: the changes of a key keep their order.
-        changes.sort_by_key(|change| change.key.as_slice());
-        changes.into_iter().for_each(|change| plan.free(space, change));
+        let mut giving_way = GivingWay::every(COMPARISONS_PER_TURN);
+        changes.sort_by(|one, other| {
+            giving_way.after(1);
+            one.key.as_slice().cmp(other.key.as_slice())
+        });
+        for change in changes {
+            plan.free(space, change);
+            giving_way.after(COMPARISONS_PER_CHANGE);
+        }
         let mut next_bodies = slots.iter().skip(1).map(|(_, next)| &next.body);
         for (slot, record) in below {
             plan.last = Some(*slot);
@@ -160,13 +174,20 @@ mod tests {
     fn batches_are_as_small_as_the_engine_likes_them_unless_clients_would_get_ahead() {
         let largest = |(keys, partitions, liked)| {
             let slots = slots_that_delete(keys);
-            let (space, size) = (KeySpace::new("p").unwrap(), deletes_per_batch(&slots, partitions, liked));
+            let (space, size) =
+                (KeySpace::new("p").unwrap(), deletes_per_batch(&slots, None, partitions, liked));
             let many = slots_that_delete(400);
             Plan::of((&space, PartitionId(1)), &many, Revision::new(30), None, size).parts[0].deletes.len()
         };
         assert_eq!([(1, 9, 128), (39, 9, 128), (400, 9, 128)].map(largest), [128, 320, 1024]);
         assert_eq!(largest((1, 512, 128)), 512, "each has one turn in 32");
         assert_eq!(largest((1, 1, usize::MAX)), 1024);
+    }
+
+    #[test]
+    fn they_are_small_after_a_burst_and_not_before_one() {
+        let size = |(then, now)| deletes_per_batch(&slots_that_delete(then), Some(now), 1, 128);
+        assert_eq!([(400, 1), (400, 39), (400, 400), (1, 400)].map(size), [128, 320, 1024, 128]);
     }
 
     #[test]

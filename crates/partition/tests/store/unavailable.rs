@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ManualClock;
-use engine::KeySpan;
+use engine::{Engine, KeySpan};
 use futures_util::FutureExt;
 use layout::log::{PartitionId, Slot};
 use model::{
@@ -209,6 +209,23 @@ async fn a_split_whose_new_log_would_be_there_is_refused_at_once_and_the_partiti
     });
     assert!(!waits(&mut split).await);
     assert_eq!(machine.put("g", "1").await.get(), 2);
+}
+
+/// Else it would wait there with its locks in the other parts, and with one of the turns that all partitions share.
+#[tokio::test]
+async fn reclaiming_finds_the_part_out_and_goes_on_when_it_is_back() {
+    let (machine, clock) = machine().await;
+    for value in ["1", "2", "3"] {
+        machine.put("b", value).await;
+    }
+    machine.engine.take_down([objects_of("b")]);
+    let mut compaction = pin!(machine.compact(4));
+    assert!(waits(&mut compaction).await && waits(&mut compaction).await);
+    assert!(!machine.engine.unavailable().is_empty());
+    machine.engine.heal();
+    clock.advance(10 * SECOND);
+    compaction.await;
+    assert_eq!(machine.objects().await.len(), 2);
 }
 
 /// Its owner may reach that part.
