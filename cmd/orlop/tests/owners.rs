@@ -587,6 +587,23 @@ async fn whom_the_leader_does_not_reach_owns_nothing() {
     owns(&[&leader, &owner], &[3, 3]).await;
 }
 
+/// It is the lightest one, as nothing gets written to it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_whose_log_is_down_stays_and_the_others_are_spread() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_first_log();
+    let (leader, owner, proxy) = leader_and_owner_behind_proxy(&cluster, &[SPLITS, STEADY]).await;
+    proxy.cut();
+    owns(&[&leader, &owner], &[6, 0]).await;
+    let channel = leader.connect().await;
+    put(&channel, KEYS[0], "1").await.unwrap();
+    cluster.take_down(&region);
+    put(&channel, KEYS[0], "2").await.unwrap_err();
+    leader.until("orlop_engine_unavailable_regions", |regions| regions == 1).await;
+    proxy.heal(1);
+    owns(&[&leader, &owner], &[3, 3]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_ends_when_its_leader_stops() {
     let cluster = Cluster::start();

@@ -116,9 +116,23 @@ impl Cluster {
         answer
     }
 
+    /// Has a region answer every call for keys that it has no leader, until `/clear`.
+    pub fn take_down(&self, region: &str) {
+        for method in ["KvPrewrite", "KvBatchRollback", "KvBatchGet", "KvGet"] {
+            self.admin(&format!("/inject?method={method}&kind=notleader&count=1000000&region={region}"));
+        }
+    }
+
     /// Has a region of its own for the logs of all partitions with keys, and for the keys. Returns its number.
     pub fn region_of_keys(&self) -> String {
         self.split_at(&[2, 0, 0, 0, 1])
+    }
+
+    /// Has a region of its own for the log of the first partition with keys. Returns its number.
+    pub fn region_of_first_log(&self) -> String {
+        self.region_of_keys();
+        self.split_at(&[2, 0, 0, 0, 2]);
+        self.region_of_keys()
     }
 
     /// Has a region of its own for leases and alarms, which lie behind everything else. Returns its number.

@@ -101,9 +101,7 @@ async fn a_region_that_is_down_holds_up_no_other_key_though_it_is_written_to_and
     let [leader, other] = members_with(&cluster, ["a", "b"], &["--partition-owners=leader", PATIENT]).await;
     let channel = other.connect().await;
     let mut watch = watch_range(&channel, "a", "z", put(&channel, "key", "0").await.unwrap() + 1).await;
-    for method in ["KvPrewrite", "KvBatchRollback", "KvBatchGet", "KvGet"] {
-        cluster.admin(&format!("/inject?method={method}&kind=notleader&count=1000000&region={region}"));
-    }
+    cluster.take_down(&region);
     let is_down = std::cell::Cell::new(true);
     let insisting = async {
         while put(&channel, "down", "through").await.is_err() {}

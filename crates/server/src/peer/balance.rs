@@ -306,7 +306,8 @@ impl Balance {
         let members: Vec<_> = owning.filter(can_own).map(Incarnation).collect();
         let partitions = weighed(&owners, rates).enumerate().map(|(place, partition)| Partition {
             may_go: rests.fetched.get(&place).is_none_or(|fetched| !fetched.lasts(now)),
-            is_kept: assignments.is_kept(place),
+            // Who got one without its log would count as having failed, and lose all others.
+            is_kept: assignments.is_kept(place) || assignments.is_log_unavailable(place),
             ..partition
         });
         let lead =
