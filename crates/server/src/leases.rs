@@ -59,6 +59,8 @@ struct Book {
     table: LeaseTable,
     /// Who waits for a lease to vanish holds a receiver; it is told by the sender's end.
     ends: HashMap<LeaseId, watch::Sender<()>>,
+    /// How often in a row the revocation of a lease has failed.
+    failures: HashMap<LeaseId, u32>,
 }
 
 impl Leases {
@@ -107,7 +109,7 @@ impl Leases {
     /// `None` for an unknown lease.
     ///
     /// One that is being revoked is answered when it has vanished, so that a client that knows of the end sees no key of it; after
-    /// `patience` that is given up. It is answered alone: a client counts a TTL from when it hears of it, so none may wait.
+    /// `patience` that is given up, and at once where its revocation has failed before. It is answered alone: a client counts a TTL from when it hears of it, so none may wait.
     pub async fn renew(
         &self,
         leases: &[LeaseId],
@@ -132,9 +134,12 @@ impl Leases {
             self.shared.metrics.leases.renewed.inc_by(ttls.iter().flatten().count() as u64);
             return Ok(ttls);
         };
-        // It will not vanish, and the other leases of its client would run out behind it.
+        // It will not vanish soon, and the other leases of its client would run out behind it.
         if self.system.is_raised(Alarm::Corrupt) {
             return Err(EtcdError::Corrupt.into());
+        }
+        if leases.first().is_some_and(|lease| self.shared.book.lock().failures.contains_key(lease)) {
+            return Err(EtcdError::Timeout.into());
         }
         self.shared.woken.notify_one();
         tokio::select! {
@@ -235,6 +240,7 @@ impl SystemFollower for Shared {
                 SystemChange::LeaseRevoked(lease) => {
                     let _ = book.table.vanished(lease);
                     book.ends.remove(&lease);
+                    book.failures.remove(&lease);
                     self.metrics.leases.revoked.inc();
                 }
                 SystemChange::AlarmRaised(_) | SystemChange::AlarmCleared(_) | SystemChange::Compacted(_) => {

@@ -62,8 +62,6 @@ pub(super) struct Driver {
     turns: Arc<Semaphore>,
     work: FuturesUnordered<BoxFuture<'static, (LeaseId, End)>>,
     under_way: HashMap<LeaseId, UnderWay>,
-    /// How often in a row the revocation of a lease has failed.
-    failures: HashMap<LeaseId, u32>,
 }
 
 /// Why a lease is revoked, which says what it counts towards.
@@ -95,7 +93,6 @@ impl Driver {
             turns: Arc::new(Semaphore::new(EXPIRING_KEYS_MAX)),
             work: FuturesUnordered::new(),
             under_way: HashMap::new(),
-            failures: HashMap::new(),
         }
     }
 
@@ -207,9 +204,6 @@ impl Driver {
                 (perhaps(), perhaps())
             }
         };
-        if !self.shared.book.lock().table.exists(lease) {
-            self.failures.remove(&lease);
-        }
         // Whoever has gone away hears nothing.
         if let Some(by) = by {
             let _ = by.send(first);
@@ -219,14 +213,19 @@ impl Driver {
         }
     }
 
-    fn retry_later(&mut self, lease: LeaseId, status: &Status) {
-        let failures = self.failures.entry(lease).or_default();
+    fn retry_later(&self, lease: LeaseId, status: &Status) {
+        let (now, mut book) = (self.shared.now(), self.shared.book.lock());
+        // What has failed may have happened all the same.
+        if !book.table.exists(lease) {
+            return;
+        }
+        let failures = book.failures.entry(lease).or_default();
         let wait = RETRY_AFTER_MIN.saturating_mul(1 << (*failures).min(16)).min(RETRY_AFTER_MAX);
         *failures = failures.saturating_add(1);
+        book.table.requeue(lease, now + wait);
+        drop(book);
         let error = status.message();
         warn!(lease_id = %lease, error, retry_after = ?wait, "a lease could not be revoked");
-        let again = self.shared.now() + wait;
-        self.shared.book.lock().table.requeue(lease, again);
     }
 }
 

@@ -6,7 +6,7 @@ use engine::fault::FaultEngine;
 use futures_util::FutureExt;
 use layout::KeySpace;
 use layout::system::Alarm;
-use model::{Key, Op, PutLease, PutOp, PutValue, Txn};
+use model::{Key, KeyRange, Op, PutLease, PutOp, PutValue, Txn};
 use partition::{LeaderLease, Settings, World};
 use prometheus_client::registry::Registry;
 
@@ -40,6 +40,12 @@ async fn leader(clock: &Arc<ManualClock>, engine: Arc<FaultEngine>) -> (Store, L
     let (leases, driver) = Leases::start(&store, clock.clone(), metrics, supervisor.shutdown().clone());
     supervisor.spawn("leases", TaskKind::Essential, driver);
     (store, leases, supervisor)
+}
+
+async fn attach_key(store: &Store, lease: LeaseId) {
+    let (key, value) = (Key::new("k").unwrap(), PutValue::Set("".into()));
+    let put = PutOp { key, value, lease: PutLease::Set(lease), return_previous: false };
+    store.keys.txn(Txn::only(Op::Put(put))).await.unwrap();
 }
 
 #[tokio::test]
@@ -99,9 +105,7 @@ async fn no_key_goes_with_its_lease_while_the_store_is_said_to_be_corrupt() {
     let (clock, lease) = (Arc::new(ManualClock::default()), LeaseId(1));
     let (store, leases, _tasks) = leader(&clock, engine(&clock, Arc::default())).await;
     store.system.grant(lease, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
-    let (key, value) = (Key::new("k").unwrap(), PutValue::Set("".into()));
-    let put = PutOp { key, value, lease: PutLease::Set(lease), return_previous: false };
-    store.keys.txn(Txn::only(Op::Put(put))).await.unwrap();
+    attach_key(&store, lease).await;
     let keys_a_minute_later = async || {
         for _ in 0..6_000 {
             clock.advance(Duration::from_millis(10));
@@ -130,4 +134,23 @@ async fn a_renewal_does_not_wait_for_an_end_that_an_alarm_forbids() {
     }
     let refused = leases.renew(&[lease], Duration::ZERO).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: corrupt cluster");
+}
+
+#[tokio::test]
+async fn nor_for_one_that_has_failed_before_and_the_next_lease_of_that_id_is_waited_for_again() {
+    let (clock, lease) = (Arc::new(ManualClock::default()), LeaseId(1));
+    let engine = engine(&clock, Arc::default());
+    let (store, leases, _tasks) = leader(&clock, engine.clone()).await;
+    store.system.grant(lease, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    attach_key(&store, lease).await;
+    engine.take_down([KeySpace::default().object_span(&KeyRange::all()).into()]);
+    leases.revoke(lease).await.unwrap_err();
+    let (asked, patience) = ([lease], Duration::from_secs(60));
+    let refused = leases.renew(&asked, patience).now_or_never().unwrap().unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: request timed out");
+    engine.heal();
+    leases.revoke(lease).await.unwrap();
+    store.system.grant(lease, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(leases.renew(&asked, patience).await.unwrap(), [None]);
 }
