@@ -107,9 +107,10 @@ impl Scrubber {
             None => {
                 let mut snapshot = self.engine.snapshot().await?;
                 snapshot.forgo_read_around();
-                let bytes_max = PART_BYTES as u64;
-                let part =
-                    self.records.part(snapshot.as_ref(), &self.space, &mut self.told, bytes_max).await?;
+                let (bytes_max, before) = (PART_BYTES as u64, self.told.problems);
+                let part = self.records.part(snapshot.as_ref(), &self.space, &mut self.told, bytes_max).await;
+                // What it has found so far is found again.
+                let part = part.inspect_err(|_| self.told.problems = before)?;
                 Done { bytes: part.bytes, ends_pass: part.ends_pass }
             }
         };
@@ -254,6 +255,28 @@ mod tests {
         assert!(metrics.problems.get() > 0, "the pass has not come by there yet");
         pass(&mut scrubber).await;
         assert_eq!(metrics.problems.get(), 0);
+    }
+
+    #[tokio::test]
+    async fn damage_counts_once_though_its_part_is_read_twice() {
+        let (engine, _supervisor, _store) = store(3).await;
+        let (space, mut batch) = (KeySpace::new("").unwrap(), Batch::new());
+        batch.put(space.object_key(b"00000", model::Revision::new(2)), "no object");
+        engine.commit(batch).await.unwrap();
+        let mut counts = HashSet::new();
+        for passing in 0.. {
+            let engine = Arc::new(FaultEngine::new(engine.clone()));
+            engine.script_reads(vec![ReadFault::Pass; passing].into_iter().chain([ReadFault::Unavailable]));
+            let ((mut scrubber, metrics), mut has_failed) = (scrubber(engine), false);
+            while metrics.passes.get() == 0 {
+                has_failed |= scrubber.part().await.is_err();
+            }
+            counts.insert(metrics.problems.get());
+            if !has_failed {
+                break;
+            }
+        }
+        assert!(counts.len() == 1 && !counts.contains(&0), "{counts:?}");
     }
 
     /// With a runtime of one thread, whoever yields lets the task come as far as it can.
