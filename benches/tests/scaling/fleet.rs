@@ -13,7 +13,7 @@ use tokio::task::spawn_local;
 use crate::costs::{Cost, Costs};
 use crate::machine::{Moment, Process, pass, simulate};
 
-/// Creates of 512 B in a full batch on TiKV: `TIKV_BATCH_BYTES_MAX`.
+/// Creates of 512 B in a full batch on TiKV, of 512 KiB: `TIKV_BATCH_BYTES_MAX`.
 const BATCH_WRITES_MAX: usize = 700;
 /// How many servers the leader sends a batch to, and each of these in turn: `FED_MAX` of the server.
 pub const FED_MAX: usize = 8;

@@ -177,3 +177,17 @@ fn one_server_ends_at_its_cores_and_fleets_at_the_task_that_takes_events_in() {
         fleets.iter().all(|fleet| fleet.serial_part > 0.9 && fleet.writes_per_sec > 1.4 * one.writes_per_sec)
     );
 }
+
+/// Another test keeps that page equal to the code.
+#[test]
+fn the_bounds_that_are_simulated_are_the_servers() {
+    let limits = include_str!("../../../docs/limits.md");
+    let rows = [
+        format!("| `FED_MAX` = `{FED_MAX}` |"),
+        "| `TIKV_BATCH_BYTES_MAX` = `512 << 10` |".to_owned(),
+        "| `ASKS_MAX` = `2` | times in a millisecond".to_owned(),
+    ];
+    for row in rows {
+        assert!(limits.contains(&row), "{row} is not in docs/limits.md any more: change fleet.rs too");
+    }
+}
