@@ -66,10 +66,11 @@ impl History {
         self.batches.iter().rev().map(AsRef::as_ref)
     }
 
-    /// How many events the newest batches have on average, if there are any.
+    /// How large the batch is that a recent event was in, on average, if there are any: the small batches of many partitions do not
+    /// hide the large ones of another.
     pub(crate) fn events_per_batch(&self) -> Option<usize> {
-        let events: usize = self.newest().take(AVERAGED_BATCHES).map(|batch| batch.events.len()).sum();
-        (!self.batches.is_empty()).then(|| events.div_ceil(self.batches.len().min(AVERAGED_BATCHES)))
+        let sizes = || self.newest().take(AVERAGED_BATCHES).map(|batch| batch.events.len());
+        sizes().map(|size| size * size).sum::<usize>().checked_div(sizes().sum())
     }
 
     /// The batch that has what came next after `revision`; none when that is forgotten, or has not happened.
@@ -159,6 +160,23 @@ mod tests {
         let mut history = History::new(Revision::new(1), 100);
         assert!(history.push(batch(2, 1_000), &mut Index::default()).is_empty());
         assert_eq!(history.push(batch(3, 1_000), &mut Index::default()).len(), 1);
-        assert_eq!((history.floor(), history.events_per_batch()), (Revision::new(2), Some(1)));
+        assert_eq!(history.floor(), Revision::new(2));
+    }
+
+    #[test]
+    fn large_batches_count_though_most_are_small_until_they_are_over() {
+        let mut history = History::new(Revision::new(1), usize::MAX);
+        assert_eq!(history.events_per_batch(), None);
+        let mut revision = 1;
+        let mut after = |sizes: &[usize]| {
+            for &size in sizes.iter().cycle().take(AVERAGED_BATCHES) {
+                revision += 1;
+                let one = batch(revision, 1);
+                let events = vec![one.events[0].clone(); size];
+                history.push(Arc::new(EventBatch { events, ..*one }), &mut Index::default());
+            }
+            history.events_per_batch()
+        };
+        assert_eq!([after(&[400, 1, 1, 1, 1, 1, 1, 1]), after(&[1])], [Some(393), Some(1)]);
     }
 }

@@ -41,8 +41,8 @@ pub(crate) const LOG_BYTES_PER_STEP_MAX: usize = 4 << 20;
 pub(crate) const SLOTS_PER_LOOK_MAX: usize = 16;
 /// How long to wait after the engine refused a step.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// And while a part of it is unavailable: a step that needs that part is refused at once, and each try reads its slots anew.
-const RETRY_IN_OUTAGE_AFTER: Duration = Duration::from_secs(10);
+/// And so many times as long while a part of it is unavailable: a batch that needs that is refused at once, and each try reads its slots anew.
+const PAUSES_IN_OUTAGE: usize = 10;
 /// Slots of so many bytes take about a quarter of a millisecond to decode, and as long to plan.
 const LOG_BYTES_PER_TURN: usize = 128 << 10;
 
@@ -160,9 +160,17 @@ impl Reclaimer {
                 Err(ReadFailure::Closed(reason)) => return Err(Failure { task: "reclaim", reason }),
                 Err(error) => {
                     warn!(partition = self.partition.0, error = %error, "reclaiming is held up");
-                    let is_outage = !self.shared.engine.unavailable().is_empty();
-                    self.clock.sleep(if is_outage { RETRY_IN_OUTAGE_AFTER } else { RETRY_AFTER }).await;
+                    self.pause().await;
                 }
+            }
+        }
+    }
+
+    async fn pause(&self) {
+        for _ in 0..PAUSES_IN_OUTAGE {
+            self.clock.sleep(RETRY_AFTER).await;
+            if self.shared.engine.unavailable().is_empty() {
+                return;
             }
         }
     }

@@ -118,11 +118,10 @@ impl Plan {
     }
 
     /// Leaves out what is done: of a hundred batches a busy TiKV may always refuse one. Only where it ends with the same slot, as further
-    /// ones have keys in between.
+    /// ones have keys in between. Its batches may have another size.
     pub(super) fn resume(&mut self, Interrupted { last, first_delete }: &Interrupted) {
         if self.last == *last
-            && let Some(failed) =
-                self.parts.iter().position(|part| part.deletes.first() == Some(first_delete))
+            && let Some(failed) = self.parts.iter().position(|part| part.deletes.contains(first_delete))
         {
             self.parts.drain(..failed);
         }
@@ -209,5 +208,8 @@ mod tests {
             plan.resume(&Interrupted { last: Some(Slot(last)), first_delete: first_delete.clone() });
             assert_eq!(plan.parts.len(), parts_left, "after a plan through slot {last}");
         }
+        let mut smaller = Plan::of((&space, partition), &slots, Revision::new(30), None, 300);
+        smaller.resume(&Interrupted { last: Some(Slot(2)), first_delete: first_delete.clone() });
+        assert!(smaller.parts.len() == 3 && smaller.parts[0].deletes.contains(first_delete));
     }
 }

@@ -223,7 +223,7 @@ async fn reclaiming_finds_the_part_out_and_goes_on_when_it_is_back() {
     assert!(waits(&mut compaction).await && waits(&mut compaction).await);
     assert!(!machine.engine.unavailable().is_empty());
     machine.engine.heal();
-    clock.advance(10 * SECOND);
+    clock.advance(SECOND);
     compaction.await;
     assert_eq!(machine.objects().await.len(), 2);
 }
