@@ -233,11 +233,11 @@ impl LeaseTable {
     }
 
     /// Makes a lease whose revocation failed due again at `at`. A lease that vanished meanwhile stays gone,
-    /// and one that was never handed out keeps its deadline.
-    pub fn requeue(&mut self, id: LeaseId, at: Duration) {
-        let Some(lease) = self.leases.get_mut(&id) else { return };
+    /// and one that was never handed out keeps its deadline: of these the answer is `false`.
+    pub fn requeue(&mut self, id: LeaseId, at: Duration) -> bool {
+        let Some(lease) = self.leases.get_mut(&id) else { return false };
         match lease.due {
-            Due::Deadline(_) => return,
+            Due::Deadline(_) => return false,
             Due::Again(old) => {
                 self.again.remove(&(old, id));
             }
@@ -245,6 +245,7 @@ impl LeaseTable {
         }
         lease.due = Due::Again(at);
         self.again.insert((at, id));
+        true
     }
 
     /// The time at which the next lease is due, if any is; possibly past.

@@ -215,14 +215,12 @@ impl Driver {
 
     fn retry_later(&self, lease: LeaseId, status: &Status) {
         let (now, mut book) = (self.shared.now(), self.shared.book.lock());
-        // What has failed may have happened all the same.
-        if !book.table.exists(lease) {
-            return;
+        let failures = book.failures.get(&lease).copied().unwrap_or_default();
+        let wait = RETRY_AFTER_MIN.saturating_mul(1 << failures.min(16)).min(RETRY_AFTER_MAX);
+        // Not of one that lives on as if nobody had asked, or has gone all the same.
+        if book.table.requeue(lease, now + wait) {
+            book.failures.insert(lease, failures.saturating_add(1));
         }
-        let failures = book.failures.entry(lease).or_default();
-        let wait = RETRY_AFTER_MIN.saturating_mul(1 << (*failures).min(16)).min(RETRY_AFTER_MAX);
-        *failures = failures.saturating_add(1);
-        book.table.requeue(lease, now + wait);
         drop(book);
         let error = status.message();
         warn!(lease_id = %lease, error, retry_after = ?wait, "a lease could not be revoked");

@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::{ManualClock, SeededRandom, Supervisor, TaskKind};
 use engine::MemoryEngine;
-use engine::fault::FaultEngine;
+use engine::fault::{CommitFault, FaultEngine};
 use futures_util::FutureExt;
 use layout::KeySpace;
 use layout::system::Alarm;
@@ -153,4 +153,16 @@ async fn nor_for_one_that_has_failed_before_and_the_next_lease_of_that_id_is_wai
     store.system.grant(lease, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
     clock.advance(Duration::from_secs(1));
     assert_eq!(leases.renew(&asked, patience).await.unwrap(), [None]);
+}
+
+#[tokio::test]
+async fn a_revocation_that_was_not_even_begun_does_not_count_when_the_lease_ends() {
+    let (clock, lease) = (Arc::new(ManualClock::default()), LeaseId(1));
+    let engine = engine(&clock, Arc::default());
+    let (store, leases, _tasks) = leader(&clock, engine.clone()).await;
+    store.system.grant(lease, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
+    engine.script_commits([CommitFault::NoSpace]);
+    leases.revoke(lease).await.unwrap_err();
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(leases.renew(&[lease], Duration::from_secs(60)).await.unwrap(), [None]);
 }
