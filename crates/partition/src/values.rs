@@ -3,7 +3,7 @@ mod replaced;
 
 use std::sync::Arc;
 
-use base::{PlantedBug, give_way, is_planted};
+use base::{GivingWay, PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Engine, ReadError, Snapshot};
 use futures_util::future::try_join_all;
@@ -245,12 +245,8 @@ impl Values {
 }
 
 fn giving_way<T>(all: &[T]) -> impl Iterator<Item = &T> {
-    all.iter().zip(1_usize..).map(|(one, number)| {
-        if number.is_multiple_of(GIVE_WAY_EVERY) {
-            give_way();
-        }
-        one
-    })
+    let mut giving_way = GivingWay::every(GIVE_WAY_EVERY);
+    all.iter().inspect(move |_| giving_way.after(1))
 }
 
 /// What each request to the engine asks for.
