@@ -13,7 +13,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// who is woken on this thread's core waits for all of it.
 const PURGE_EVERY: Duration = Duration::from_millis(250);
 
-/// Does `work`, while a thread of its own purges memory that is free, so that no request waits for that.
+/// Does `work`, while a thread of its own purges memory that is free, so that no worker of the runtime has to.
 pub(crate) fn purging<T>(work: impl FnOnce() -> T) -> T {
     // A server declines huge pages. Where mimalloc expects them, it purges only whole ones.
     mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);

@@ -109,7 +109,8 @@ impl Leases {
     /// `None` for an unknown lease.
     ///
     /// One that is being revoked is answered when it has vanished, so that a client that knows of the end sees no key of it; after
-    /// `patience` that is given up, and at once where its revocation has failed before. It is answered alone: a client counts a TTL from when it hears of it, so none may wait.
+    /// `patience` that is given up, and at once where its revocation has failed before.
+    /// It is answered alone: a client counts a TTL from when it hears of it, so none may wait.
     pub async fn renew(
         &self,
         leases: &[LeaseId],
