@@ -13,7 +13,7 @@ use crate::limits::{COMMIT_TIME_MAX, SETTLE_TIME_MAX};
 use crate::retry::Tries;
 use crate::shared::Shared;
 use crate::transaction::{Lane, Mutations, Transaction};
-use crate::unavailable::{Looker, UNAVAILABLE};
+use crate::unavailable::{Access, Looker, UNAVAILABLE};
 
 /// What became of one transaction.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Shared {
         tokio::select! {
             biased;
             committed = self.commit_in_tries(batch) => committed,
-            never = self.look_for_unavailable(keys, looker), if batch.is_impatient => match never {},
+            never = self.look_for_unavailable(keys, Access::Write, looker), if batch.is_impatient => match never {},
         }
     }
 

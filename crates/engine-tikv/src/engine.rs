@@ -19,7 +19,7 @@ use crate::shared::{Shared, age, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
 use crate::standstill::{OnStandstill, Watch};
 use crate::transaction::Lane;
-use crate::unavailable::{Looker, UNAVAILABLE, await_answers, survey};
+use crate::unavailable::{Access, Looker, UNAVAILABLE, await_answers, survey};
 
 /// The engine on a TiKV cluster. Cheap to share; several may use a cluster at the same time, in one process or many.
 ///
@@ -30,7 +30,7 @@ use crate::unavailable::{Looker, UNAVAILABLE, await_answers, survey};
 ///   never taken;
 /// - a commit tries for 10 s and takes some more seconds to find out what became of it; a read tries for 10 s. A request
 ///   that is then on its way may still arrive: what it does is covered by the outcome that was reported;
-/// - a batch that [is impatient](Batch::is_impatient) is refused after some 3 s where one of its regions answers no read, and from then
+/// - a batch that [is impatient](Batch::is_impatient) is refused after some 3 s where one of its regions answers no read or takes no write, and from then
 ///   on at once, until that does. A read of keys there first waits for that, 10 s at most;
 /// - keys are those of TiKV's transactional API V1, without a keyspace, and of no other user of the cluster: each store
 ///   keeps to its prefix.
@@ -144,7 +144,7 @@ impl Engine for TikvEngine {
             biased;
             _ = self.shared.transactions.unavailable().wait_for(needs) => Err(ReadError::Unavailable(UNAVAILABLE.to_owned())),
             read = self.get_many(keys) => read,
-            never = self.shared.look_for_unavailable(|| keys.to_vec(), Looker::Awaited) => match never {},
+            never = self.shared.look_for_unavailable(|| keys.to_vec(), Access::Read, Looker::Awaited) => match never {},
         }
     }
 

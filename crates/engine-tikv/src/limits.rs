@@ -113,6 +113,12 @@ pub(crate) const PROBES_AT_ONCE_MAX: usize = 64;
 pub(crate) const UNAVAILABLE_REGIONS_MAX: usize = 1024;
 /// The pause before one of these is asked once more.
 pub(crate) const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// One that is silent again within so long, with the same leader, is on probation.
+pub(crate) const RELAPSE_TIME_MAX: Duration = Duration::from_secs(60);
+/// Then it has to answer so often in a row: a store that is late every other time does that in one of a thousand tries.
+pub(crate) const PROBATION_ANSWERS: usize = 10;
+/// With this pause in between.
+pub(crate) const PROBATION_PAUSE: Duration = Duration::from_secs(1);
 /// When one is found, the first so many of the store are asked, [`REGIONS_PER_ASK`] at a time: those of a TiB.
 pub(crate) const SURVEYED_REGIONS_MAX: usize = 4096;
 /// And then not again for so long.

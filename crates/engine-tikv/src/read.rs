@@ -14,6 +14,7 @@ use crate::error::{is_about_locks, is_too_large, text};
 use crate::limits::{READ_TIME_MAX, TRY_TIME_MAX};
 use crate::shared::Shared;
 use crate::transaction::{Lane, Records};
+use crate::unavailable::Access;
 use crate::young_locks::read_patiently;
 
 /// How often `tikv-client` sends a request again by itself; some refusals will not change, and reads are tried again
@@ -74,7 +75,7 @@ impl Shared {
         let read = || {
             if self.config.clock.now() >= suspects_from {
                 // Nothing else would tell a server that writes nothing there.
-                self.transactions.unavailable().suspect_more();
+                self.transactions.unavailable().suspect_more(Access::Read);
             }
             self.transactions.read(self.client.now(), at, keys, lane)
         };

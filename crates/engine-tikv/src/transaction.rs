@@ -33,7 +33,7 @@ use self::messages::{
 use self::parts::{Part, size};
 pub(crate) use self::responses::Records;
 pub(crate) use self::routes::Lane;
-use self::routes::Routes;
+use self::routes::{Routes, Traffic};
 use self::sender::{Sender, Setback};
 use crate::error::text;
 use crate::limits::{
@@ -100,8 +100,8 @@ pub(crate) struct Transaction {
 impl Transactions {
     pub(crate) fn new(pd: Arc<Pd>, message_bytes_max: usize) -> Transactions {
         Transactions {
-            routes: Arc::new(Routes::new(pd.clone(), message_bytes_max)),
-            routes_of_reads: Arc::new(Routes::new(pd, message_bytes_max)),
+            routes: Arc::new(Routes::new(pd.clone(), message_bytes_max, Traffic::Commits)),
+            routes_of_reads: Arc::new(Routes::new(pd, message_bytes_max, Traffic::Reads)),
             behind: Arc::new(Semaphore::new(COMMITS_BEHIND_MAX)),
             unavailable: Arc::new(Unavailable::new()),
         }
@@ -143,6 +143,19 @@ impl Transactions {
         let read = BatchGetRequest { version: start.version(), ..BatchGetRequest::default() };
         let sender = Sender { routes: self.routes_of_reads.clone(), lane: Lane::Normal, client, start };
         sender.probe(&read, &Mutation::of_key(key)).await
+    }
+
+    /// Whether it takes a write, which is the rollback of a transaction that has never been: `start` is nobody's timestamp. No read sees the
+    /// record of that, which goes with the old versions. The caller limits the time.
+    pub(crate) async fn probe_writing(
+        &self,
+        client: TransactionClient,
+        key: &Bytes,
+        start: Timestamp,
+    ) -> Result<(), Error> {
+        let rollback = BatchRollbackRequest { start_version: start.version(), ..Default::default() };
+        let sender = Sender { routes: self.routes_of_reads.clone(), lane: Lane::Normal, client, start };
+        sender.probe(&rollback, &Mutation::of_key(key)).await
     }
 
     /// Reads and probes of a region go where PD has just said, if it knows a leader.
@@ -195,7 +208,7 @@ impl Transaction {
         tokio::select! {
             biased;
             locked = self.prewrite() => locked?,
-            _ = self.loses_patience() => return Err(Error::StringError(UNAVAILABLE.to_owned())),
+            _ = self.loses_patience(&self.mutations.all) => return Err(Error::StringError(UNAVAILABLE.to_owned())),
         }
         let (start_version, commit_version) = (self.start().version(), self.commit_version().await?);
         let commit = CommitRequest { start_version, commit_version, ..CommitRequest::default() };
@@ -212,12 +225,11 @@ impl Transaction {
         Ok(())
     }
 
-    /// Completes when it is impatient, and needs a region that is unavailable: with all of these.
-    async fn loses_patience(&self) -> UnavailableSpans {
-        let Mutations { all, is_impatient, .. } = &self.mutations;
+    /// Completes when it is impatient, and one of `keys` is in a region that is unavailable: with all of these.
+    async fn loses_patience(&self, keys: &[Mutation]) -> UnavailableSpans {
         let is_needed =
-            |spans: &UnavailableSpans| spans.contains_any(all.iter().map(|mutation| &mutation.key));
-        self.unavailable.wait_for(|spans| *is_impatient && is_needed(spans)).await
+            |spans: &UnavailableSpans| spans.contains_any(keys.iter().map(|mutation| &mutation.key));
+        self.unavailable.wait_for(|spans| self.mutations.is_impatient && is_needed(spans)).await
     }
 
     async fn prewrite(&self) -> Result<(), Error> {
@@ -309,16 +321,18 @@ impl Transaction {
     /// One that is impatient does not wait for those in regions that are unavailable.
     pub(crate) async fn roll_back(&self) -> Result<(), Error> {
         let rollback = BatchRollbackRequest { start_version: self.start().version(), ..Default::default() };
-        let unavailable = tokio::select! {
-            biased;
-            unavailable = self.loses_patience() => unavailable,
-            done = self.sender.carry_out(&rollback, &self.mutations.all, UNLOCKING) => return done.map(drop),
-        };
-        let keys = self.mutations.all.iter().map(|mutation| Mutation::of_key(&mutation.key));
-        let (behind, now): (Vec<_>, Vec<_>) = keys.partition(|mutation| unavailable.contains(&mutation.key));
-        // They may have been silent for a moment only.
-        self.unlock_behind(rollback.clone(), behind);
-        self.sender.carry_out(&rollback, &now, UNLOCKING).await.map(drop)
+        let mut awaited =
+            Vec::from_iter(self.mutations.all.iter().map(|mutation| Mutation::of_key(&mutation.key)));
+        loop {
+            let unavailable = tokio::select! {
+                biased;
+                unavailable = self.loses_patience(&awaited) => unavailable,
+                done = self.sender.carry_out(&rollback, &awaited, UNLOCKING) => return done.map(drop),
+            };
+            let behind = awaited.extract_if(.., |mutation| unavailable.contains(&mutation.key));
+            // They may have been silent for a moment only.
+            self.unlock_behind(rollback.clone(), behind.collect());
+        }
     }
 }
 

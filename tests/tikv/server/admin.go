@@ -21,7 +21,7 @@ const Usage = `  /split?key=K                    a region begins at K
   /member?url=URL                 PD names a second member, which is whatever listens there
   /silence                        whoever gets timestamps hears nothing more, unless it connects anew
   /async?key=K                    a lock on K is listed as that of an async commit
-  /inject?method=M&kind=K[&count=N][&skip=N][&ms=N][&region=ID]
+  /inject?method=M&kind=K[&count=N][&skip=N][&ms=N][&jitter=N][&region=ID]
                                   the next N calls of M (KvPrewrite, KvCommit, KvGet, ...) meet K:
                                   busy flowcontrol notleader epoch regionnotfound diskfull almostfull
                                   noregion noleader refuse lose delay trickle hang stall stranger
@@ -156,7 +156,7 @@ func ofTime(do func(context.Context, time.Duration) error) http.HandlerFunc {
 }
 
 func (s *Server) inject(w http.ResponseWriter, r *http.Request) {
-	numbers, err := readNumbers(r, "count", "skip", "ms", "region")
+	numbers, err := readNumbers(r, "count", "skip", "ms", "jitter", "region")
 	if err == nil {
 		err = s.faults.add(fault{
 			Method:       r.FormValue("method"),
@@ -164,6 +164,7 @@ func (s *Server) inject(w http.ResponseWriter, r *http.Request) {
 			Count:        max(numbers["count"], 1),
 			Skip:         numbers["skip"],
 			Milliseconds: numbers["ms"],
+			Jitter:       numbers["jitter"],
 			Region:       uint64(numbers["region"]),
 		})
 	}

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"path"
 	"reflect"
 	"runtime/debug"
@@ -30,6 +31,8 @@ type fault struct {
 	Skip int64
 	// Milliseconds is the length of a delay, what a KiB takes to trickle, and the pause that busy asks for.
 	Milliseconds int64
+	// Jitter is by how many milliseconds a delay may be longer, each as likely.
+	Jitter int64
 	// Region is the only region whose calls are hit; 0 is any.
 	Region uint64
 }
@@ -184,7 +187,7 @@ func (f *faults) intercept(
 		_, _ = handle(ctx, request)
 		return nil, status.Error(codes.Unavailable, "injected: the answer is lost")
 	case delay:
-		time.Sleep(time.Duration(rule.Milliseconds) * time.Millisecond)
+		time.Sleep(time.Duration(rule.Milliseconds+rand.Int64N(rule.Jitter+1)) * time.Millisecond)
 		// As one that was held up on its way: it is carried out also when its sender has gone.
 		return handle(context.WithoutCancel(ctx), request)
 	case trickle:

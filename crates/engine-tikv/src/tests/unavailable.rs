@@ -1,14 +1,15 @@
 //! One region does not answer, and the others do (ADR 0054).
 
 use bytes::Bytes;
-use engine::{Batch, BatchClass, CommitError, Engine, KeySpan, ReadError, Write};
+use engine::{Batch, BatchClass, CommitError, Engine, KeySpan, ReadError, Write, successor};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use super::cluster::{Cluster, batch_of, values};
 use super::left_locks::leave_uncommitted;
-use crate::limits::{LONG_READS_BYTES_MAX, LOOKING_COMMITS_MAX};
-use crate::unavailable::UNAVAILABLE;
+use crate::limits::{LONG_READS_BYTES_MAX, LOOKING_COMMITS_MAX, PROBATION_ANSWERS};
+use crate::transaction::Mutations;
+use crate::unavailable::{Access, UNAVAILABLE};
 use crate::{Config, TikvEngine};
 
 /// A slot and a key in a region that stays well, a key in one that does not, and one behind that.
@@ -120,7 +121,7 @@ async fn a_survey_takes_no_region_for_silent_because_pd_has_gone_away_behind_its
     take_down(&cluster, &down, "notleader").await;
     cluster.admin("/inject?method=GetRegion&kind=refuse&count=1000000").await;
     let unavailable = engine.shared().transactions.unavailable();
-    unavailable.suspect_more();
+    unavailable.suspect_more(Access::Read);
     assert_eq!(unavailable.wait_for(|spans| spans.contains(&down)).await.len(), 1);
 }
 
@@ -227,14 +228,100 @@ async fn a_commit_that_takes_long_goes_on_where_its_regions_answer() {
 
 /// A store that has too many reads may well take writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn that_a_region_is_busy_is_an_answer() {
+async fn that_a_region_is_busy_or_full_is_an_answer() {
     let cluster = Cluster::with_faults();
     let (key, engine) = (cluster.key("key"), cluster.connect().await);
     let shared = engine.shared();
-    for (fault, answers) in [("busy", true), ("notleader", false)] {
+    for (fault, answers) in [("busy", true), ("diskfull", true), ("notleader", false)] {
         cluster.admin("/clear").await;
+        cluster.inject("KvBatchRollback", fault, &key, 1_000_000).await;
+        let start = shared.timestamp().await.unwrap();
+        let probed = shared.transactions.probe_writing(shared.client.now(), &key, start).await;
+        assert_eq!(probed.is_ok(), answers, "{fault}: {probed:?}");
         cluster.inject("KvBatchGet", fault, &key, 1_000_000).await;
         let probed = shared.transactions.probe(shared.client.now(), &key).await;
         assert_eq!(probed.is_ok(), answers, "{fault}: {probed:?}");
     }
+}
+
+async fn make_sick(cluster: &Cluster, key: &Bytes) {
+    for method in ["KvPrewrite", "KvCommit", "KvBatchRollback"] {
+        cluster.inject(method, "stall", key, 1_000_000).await;
+    }
+}
+
+/// As with a disk that has stalled.
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_that_answer_reads_and_take_no_writes_are_left_out_of_batches_and_still_read() {
+    let cluster = Cluster::with_faults();
+    let [slot, well, sick, last] = regions(&cluster).await;
+    let records = Some(KeySpan { start: slot.clone(), end: Some(cluster.key("zz")) });
+    let engine = cluster.connect_with(Config { records, ..cluster.config() }).await;
+    engine.commit(batch_of(&sick, &[])).await.unwrap();
+    for key in [&sick, &last] {
+        make_sick(&cluster, key).await;
+    }
+    assert!(is_refused(&engine, impatient(&slot, &[&well, &cluster.key("o")])).await);
+    assert!(engine.unavailable().contains(&sick));
+    engine.shared().transactions.unavailable().wait_for(|spans| spans.contains(&last)).await;
+    assert_eq!(engine.get_many(&[sick.clone(), last]).await, Ok(vec![Some("slot".into()), None]));
+    assert_eq!(engine.commit(impatient(&slot, &[&well])).await, Ok(()));
+
+    cluster.admin("/clear").await;
+    until_only(&engine, 0).await;
+    let probed = [cluster.key("o"), cluster.key("t")].map(|key| successor(&key));
+    assert_eq!(engine.get_many(&probed).await, Ok(vec![None, None]));
+    assert_eq!(engine.commit(impatient(&cluster.key("c"), &probed.each_ref())).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_only_reads_writes_no_probe() {
+    let cluster = Cluster::with_faults();
+    let [slot, well, down, behind] = regions(&cluster).await;
+    let records = Some(KeySpan { start: slot, end: Some(cluster.key("zz")) });
+    let engine = cluster.connect_with(Config { records, ..cluster.config() }).await;
+    for key in [&down, &behind] {
+        take_down(&cluster, key, "notleader").await;
+    }
+    engine.get_impatiently(&[well, down]).await.unwrap_err();
+    engine.shared().transactions.unavailable().wait_for(|spans| spans.contains(&behind)).await;
+    assert_eq!(cluster.calls("KvBatchRollback").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_that_is_silent_again_has_to_answer_often_or_get_another_leader() {
+    let with = async |has_new_leader| {
+        let cluster = Cluster::in_memory();
+        let ([slot, _, sick, _], engine) = (regions(&cluster).await, cluster.connect().await);
+        let probes_until_back = async |has_new_leader| {
+            make_sick(&cluster, &sick).await;
+            assert!(is_refused(&engine, impatient(&slot, &[&sick])).await);
+            if has_new_leader {
+                cluster.admin(&format!("/transfer?region={}", cluster.region(&sick).await)).await;
+            }
+            cluster.admin("/clear").await;
+            until_only(&engine, 0).await;
+            cluster.calls("KvBatchGet").await >= PROBATION_ANSWERS as u64 - 1
+        };
+        assert_eq!(
+            [probes_until_back(false).await, probes_until_back(has_new_leader).await],
+            [false, !has_new_leader]
+        );
+    };
+    tokio::join!(with(false), with(true));
+}
+
+/// Its revisions are not shown until it is refused.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_waits_for_no_region_that_is_found_meanwhile() {
+    let cluster = Cluster::with_faults();
+    let ([slot, _, first, second], engine) = (regions(&cluster).await, cluster.connect().await);
+    take_down(&cluster, &first, "notleader").await;
+    assert!(is_refused(&engine, impatient(&slot, &[&first])).await);
+    take_down(&cluster, &second, "stall").await;
+    let mutations = Mutations::of(&impatient(&slot, &[&first, &second])).unwrap();
+    let txn = engine.shared().begin(mutations, &slot).await.unwrap();
+    let keys = [second];
+    let (rolled_back, _) = tokio::join!(txn.roll_back(), engine.get_impatiently(&keys));
+    rolled_back.unwrap();
 }

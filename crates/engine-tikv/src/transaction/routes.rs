@@ -31,6 +31,15 @@ pub(super) struct Routes {
     /// One at a time asks PD for many regions: when a store is gone, each step misses them in each round.
     scanning: Semaphore,
     message_bytes_max: usize,
+    traffic: Traffic,
+}
+
+/// What goes by them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Traffic {
+    Commits,
+    /// And probes.
+    Reads,
 }
 
 /// Which of two connections with a store a request takes: on one, all waits behind what was sent before (ADR 0046).
@@ -78,10 +87,11 @@ impl From<Located> for Route {
 }
 
 impl Routes {
-    pub(super) fn new(pd: Arc<Pd>, message_bytes_max: usize) -> Routes {
+    pub(super) fn new(pd: Arc<Pd>, message_bytes_max: usize, traffic: Traffic) -> Routes {
         Routes {
             pd,
             message_bytes_max,
+            traffic,
             regions: Mutex::default(),
             stores: Mutex::default(),
             scanning: Semaphore::new(1),
@@ -186,11 +196,11 @@ impl Routes {
         }
         // Reads come by the thousand: those of a region that hangs would each forget what the others have just learnt.
         if let Some(Failure { error, is_first }) = &failure
-            && (*is_first || !S::IS_READ)
+            && (*is_first || self.traffic == Traffic::Commits)
         {
             let led = self.forget_regions_of(store_id);
             // Of a connection that breaks the other stores hear themselves. A read may be late because it is large.
-            if is_late(error) && !S::IS_READ && !led.is_empty() {
+            if is_late(error) && self.traffic == Traffic::Commits && !led.is_empty() {
                 self.wake(stream::iter(led));
             }
         }

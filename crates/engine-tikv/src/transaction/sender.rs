@@ -81,12 +81,14 @@ impl Sender {
         Ok(records)
     }
 
-    /// Sends a read of one key until its region answers, whatever that is: also that it is busy.
-    pub(super) async fn probe<S: Step>(&self, read: &S, key: &Mutation) -> Result<(), Error> {
+    /// Sends a step for one key until its region answers, whatever that is: also that it is busy or full.
+    pub(super) async fn probe<S: Step>(&self, step: &S, key: &Mutation) -> Result<(), Error> {
         let mut pauses = Pauses::new(S::IS_READ);
         loop {
-            let error = match self.round(read, vec![key], Exempt::default()).await.open.pop() {
-                Some((_, Setback::Passing(error))) if busy(&error).is_none() => error,
+            let error = match self.round(step, vec![key], Exempt::default()).await.open.pop() {
+                Some((_, Setback::Passing(error))) if busy(&error).is_none() && !is_disk_full(&error) => {
+                    error
+                }
                 _ => return Ok(()),
             };
             sleep(pauses.after(std::slice::from_ref(&error)).ok_or(error)?).await;

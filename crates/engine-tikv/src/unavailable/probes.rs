@@ -1,0 +1,147 @@
+//! Finds the regions that do not answer.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::{KeySpan, successor};
+use futures_util::stream::{self, StreamExt};
+use tikv_client::Error;
+
+use super::{Access, Looker, Region, Silence};
+use crate::cursor::is_empty;
+use crate::error::text;
+use crate::limits::{
+    LOOK_AFTER, PROBES_AT_ONCE_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX, SURVEY_PAUSE, SURVEYED_REGIONS_MAX,
+};
+use crate::pd::Located;
+use crate::shared::Shared;
+
+impl Shared {
+    /// For beside a commit or a read of these `keys`: asks their regions again and again, once that has taken long. A leader that has lost
+    /// its followers still answers reads for some seconds.
+    pub(crate) async fn look_for_unavailable(
+        &self,
+        keys: impl Fn() -> Vec<Bytes>,
+        access: Access,
+        looker: Looker,
+    ) -> Infallible {
+        let unavailable = self.transactions.unavailable();
+        let turns = match looker {
+            Looker::Awaited => &unavailable.looking,
+            Looker::Background => &unavailable.looking_in_background,
+        };
+        loop {
+            self.config.clock.sleep(LOOK_AFTER).await;
+            if let Ok(_turn) = turns.try_acquire() {
+                // With the first one: to ask hundreds in turns may take longer than a commit lasts.
+                let at_each = |silent_to| unavailable.suspect_more(silent_to);
+                let look = async {
+                    self.find_silent(self.regions_of(keys(), access).await, PROBES_AT_ONCE_MAX, at_each).await
+                };
+                // Boxed: it is large and rare.
+                Box::pin(look).await;
+            }
+        }
+    }
+
+    /// Those of the regions that do not answer are unavailable when all were asked. `at_each` is called as soon as one is found.
+    async fn find_silent(&self, regions: Vec<Region>, at_once: usize, at_each: impl Fn(Access)) {
+        let asked = self.config.clock.now();
+        let probe = |region: Region| async {
+            let silence = self.silence_of(&region, REQUEST_TIME_MAX).await?;
+            at_each(silence.to);
+            Some((region, silence))
+        };
+        let probes = stream::iter(Vec::from_iter(regions.into_iter().map(probe)));
+        let silent: Vec<_> = probes.buffer_unordered(at_once).filter_map(ready).collect().await;
+        if silent.is_empty() {
+            return;
+        }
+        let unreached = silent.iter().filter(|(_, silence)| silence.to == Access::Read);
+        self.note_unreached(unreached.map(|(region, _)| region.key.as_ref()).collect());
+        self.transactions.unavailable().add(silent, asked);
+    }
+
+    /// Asks the regions of `span`, as far as PD says which they are.
+    async fn survey(&self, mut span: KeySpan, access: Access) {
+        for _ in 0..SURVEYED_REGIONS_MAX / REGIONS_PER_ASK {
+            let Ok(page) = self.pd.regions_from(&span.start, span.end.as_deref()).await else { return };
+            let next = page.last().and_then(|last| last.span.end.clone());
+            let region = |located: Located| {
+                let key = located.span.start.clone().max(span.start.clone());
+                self.region_to_ask(located, key, access)
+            };
+            self.find_silent(page.into_iter().map(region).collect(), REGIONS_PER_ASK, drop).await;
+            let Some(start) = next else { return };
+            span.start = start;
+            if is_empty(&span) {
+                return;
+            }
+        }
+    }
+
+    /// As PD has them now, and as far as it says: a border that is out of date would hold up the wrong keys.
+    pub(super) async fn regions_of(&self, keys: Vec<Bytes>, access: Access) -> Vec<Region> {
+        // A copy: it may share its memory with a whole request.
+        let region = |(located, key): (Located, Bytes)| {
+            self.region_to_ask(located, Bytes::copy_from_slice(&key), access)
+        };
+        self.pd.clone().locate_all(keys).map(region).collect().await
+    }
+
+    /// A probe goes to the leader that PD has just named. The one of the last read, hours ago, may hang and lead nothing; and a second
+    /// question may find PD away. Either would make a healthy region seem silent.
+    fn region_to_ask(&self, located: Located, key: Bytes, access: Access) -> Region {
+        let span = KeySpan { start: located.span.start.clone(), end: located.span.end.clone() };
+        let (id, store_id) = (located.id, located.leader.as_ref().map_or(0, |leader| leader.store_id));
+        self.transactions.read_from(located);
+        Region { id, span, store_id, key, access, is_readable: false, is_on_probation: false }
+    }
+
+    /// Asks a region, and gives it `time_max` for each answer.
+    pub(super) async fn silence_of(&self, region: &Region, time_max: Duration) -> Option<Silence> {
+        let client = self.client.now();
+        if let Some(error) =
+            self.why_silent(self.transactions.probe(client.clone(), &region.key), time_max).await
+        {
+            return Some(Silence { to: Access::Read, error });
+        }
+        // Not the key itself, whose prewrite would take the probe for a conflict.
+        let key = successor(&region.key);
+        if region.access == Access::Read || region.span.end.as_ref() == Some(&key) {
+            return None;
+        }
+        // That PD is away says nothing of the region.
+        let start = self.tries(time_max).run(client.current_timestamp()).await.ok()?.ok()?;
+        let error = self.why_silent(self.transactions.probe_writing(client, &key, start), time_max).await?;
+        Some(Silence { to: Access::Write, error })
+    }
+
+    async fn why_silent(
+        &self,
+        probe: impl Future<Output = Result<(), Error>>,
+        time_max: Duration,
+    ) -> Option<String> {
+        match self.tries(time_max).run(probe).await {
+            Ok(answered) => answered.err().map(|error| text(&error)),
+            Err(_) => Some(format!("no answer within {time_max:?}")),
+        }
+    }
+}
+
+/// Asks all regions of the store whenever a commit has found one, or a read of keys has tried for long: they fail by the hundred,
+/// with their store, and each that is found by a commit holds everybody up.
+pub(crate) async fn survey(shared: Arc<Shared>) {
+    let Some(records) = &shared.config.records else { return };
+    loop {
+        let access = shared.transactions.unavailable().suspicion().await;
+        if shared.closed().is_some() {
+            return;
+        }
+        shared.survey(records.clone(), access).await;
+        shared.config.clock.sleep(SURVEY_PAUSE).await;
+    }
+}
