@@ -39,6 +39,8 @@ struct Made {
     at: Duration,
     /// The [`certificates`], read before it read them.
     certificates: Vec<u8>,
+    /// Those of PD, as they were known then: it hears of others only when it has lost the leader, and from one of these.
+    members: Vec<String>,
 }
 
 impl Client {
@@ -71,11 +73,14 @@ impl Client {
         }
     }
 
-    /// Connects anew before anything fails, if the certificates were renewed or this one is old: else its next new connection, weeks later
+    /// Connects anew before anything fails, if the certificates were renewed, PD has other members, or this one is old: else its next new connection, weeks later
     /// and just when PD or a store changes, would be tried in vain for seconds. After an error everything stays as it is.
     pub(crate) async fn refresh(&self, config: &Config) -> Result<(), String> {
         let (now, certificates) = (config.clock.now(), certificates(config.tls.as_ref()));
-        let is_fresh = |made: &Made| made.certificates == certificates && now < made.at + CLIENT_AGE_MAX;
+        let members = config.pd_members.get().urls;
+        let is_fresh = |made: &Made| {
+            made.certificates == certificates && made.members == members && now < made.at + CLIENT_AGE_MAX
+        };
         if !is_fresh(&self.now.read()) {
             let made = make(config, &self.pd).await?;
             // Stores may refuse a certificate that PD takes, while the old connections with them work.
@@ -134,7 +139,8 @@ async fn make_in_time(config: &Config, pd: &Pd) -> Result<Made, String> {
 
 async fn make(config: &Config, pd: &Pd) -> Result<Made, String> {
     let (at, certificates) = (config.clock.now(), certificates(config.tls.as_ref()));
-    Ok(Made { client: with_request_time(config, pd, REQUEST_TIME_MAX).await?, at, certificates })
+    let client = with_request_time(config, pd, REQUEST_TIME_MAX).await?;
+    Ok(Made { client, at, certificates, members: config.pd_members.get().urls })
 }
 
 /// A new client, each of whose requests may take so long.

@@ -50,9 +50,11 @@ pub(crate) fn is_too_large(error: &Error) -> bool {
     all_in(error).any(|error| matches!(error, Error::GrpcAPI(status) if says_so(status.code())))
 }
 
-/// Whether a store took no connection, or PD does not say where it is, as of one that was removed. A request that fails on one that was made is another error.
+/// Whether a store took no connection, or PD does not say where it is, as of one that was removed, or who leads a region. A request that fails on one that was made is another error.
 pub(crate) fn is_not_connected(error: &Error) -> bool {
-    all_in(error).any(|error| matches!(error, Error::Grpc(_) | Error::InternalError { .. }))
+    all_in(error).any(|error| {
+        matches!(error, Error::Grpc(_) | Error::InternalError { .. } | Error::LeaderNotFound { .. })
+    })
 }
 
 /// Whether a store has taken a request, and not answered it in time.

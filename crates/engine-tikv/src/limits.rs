@@ -115,12 +115,14 @@ pub(crate) const UNAVAILABLE_REGIONS_MAX: usize = 1024;
 pub(crate) const PROBE_PAUSE: Duration = Duration::from_millis(100);
 /// One that is silent again within so long, with the same leader, is on probation.
 pub(crate) const RELAPSE_TIME_MAX: Duration = Duration::from_secs(60);
-/// Then it has to answer so often in a row: a store that is late every other time does that in one of a thousand tries.
-pub(crate) const PROBATION_ANSWERS: usize = 10;
+/// Then it has to answer so often in a row: in less time than a write is put off for.
+pub(crate) const PROBATION_ANSWERS: usize = 5;
 /// With this pause in between.
 pub(crate) const PROBATION_PAUSE: Duration = Duration::from_secs(1);
 /// When one is found, the first so many of the store are asked, [`REGIONS_PER_ASK`] at a time: those of a TiB.
 pub(crate) const SURVEYED_REGIONS_MAX: usize = 4096;
+/// Or so many for a write: each takes a stream, and must not seem late because it has waited for one.
+pub(crate) const SURVEYING_WRITES_MAX: usize = STORE_STREAMS_MAX / 2;
 /// And then not again for so long.
 pub(crate) const SURVEY_PAUSE: Duration = Duration::from_secs(10);
 
@@ -129,6 +131,8 @@ pub(crate) const UNREACHED_KEYS_MAX: usize = 256;
 
 /// URLs of members of PD that are remembered. It has three or five.
 pub(crate) const PD_MEMBERS_MAX: usize = 16;
+/// After so long without an answer of the endpoints, those are asked too: the Connection Attempt Delay of RFC 8305.
+pub(crate) const PD_ENDPOINTS_HEAD_START: Duration = Duration::from_millis(250);
 /// Of an answer of PD's HTTP API. That for the size of the store has some 200 bytes for each store of TiKV.
 pub(crate) const PD_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// A server uses one client of `tikv-client` for so long. That keeps routes and connections for ever, also of stores that were removed.

@@ -10,11 +10,12 @@ mod messages;
 mod signpost;
 
 use std::path::Path;
+use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message;
 use thiserror::Error;
@@ -40,7 +41,7 @@ use self::messages::{
 };
 pub(crate) use self::messages::{Peer, RegionEpoch};
 use crate::config::{Config, ConfigError, Tls};
-use crate::limits::{CONNECT_TIME_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX};
+use crate::limits::{CONNECT_TIME_MAX, PD_ENDPOINTS_HEAD_START, REGIONS_PER_ASK, REQUEST_TIME_MAX};
 
 /// Above every key, and every border of a region, that a cluster really has.
 pub(crate) const HIGHEST_KEY: [u8; 64] = [0xff; 64];
@@ -57,7 +58,7 @@ pub(crate) struct Pd {
     tls: Option<Tls>,
     leader: Mutex<Option<Leader>>,
     last_connections: LastConnections,
-    /// That of the first answer. Another cluster may come to be where this one was.
+    /// That of the first answer, to this engine or one before it. Another cluster may come to be where this one was.
     cluster_id: OnceLock<u64>,
 }
 
@@ -138,18 +139,23 @@ impl Pd {
     pub(crate) fn new(config: &Config) -> Result<Pd, ConfigError> {
         // So that it is said at once what is wrong with the files.
         security(&config.tls).map_err(ConfigError::Tls)?;
+        let cluster_id = config.pd_members.get().cluster_id;
         Ok(Pd {
             endpoints: config.pd_endpoints.clone(),
             members: config.pd_members.clone(),
             tls: config.tls.clone(),
             leader: Mutex::new(None),
             last_connections: LastConnections::default(),
-            cluster_id: OnceLock::new(),
+            cluster_id: if cluster_id == 0 { OnceLock::new() } else { cluster_id.into() },
         })
     }
 
-    /// Refuses endpoints of several clusters, as far as they answer now: each server would take the one that answers it first.
+    /// Refuses endpoints of several clusters, as far as they answer now: each server would take the one that answers it first. Not one
+    /// that knows its cluster.
     pub(crate) async fn check_endpoints(&self) -> Result<(), ConfigError> {
+        if self.cluster_id.get().is_some() {
+            return Ok(());
+        }
         let dialer = self.dialer().map_err(ConfigError::Tls)?;
         let answers = join_all(self.endpoints.iter().map(|endpoint| members_from(endpoint, &dialer))).await;
         let answers = self.endpoints.iter().zip(answers);
@@ -337,30 +343,36 @@ impl Pd {
         })
     }
 
+    /// Asks the endpoints; and the other members, when those have failed or take long: retired ones may be silent for ever.
     async fn find_leader(&self) -> Result<Leader, PdError> {
         let dialer = self.dialer().map_err(PdError)?;
-        let failure = match self.leader_among(&self.endpoints, None, &dialer).await {
-            Ok(leader) => return Ok(leader),
-            Err(failure) => failure,
-        };
+        let mut of_named = pin!(self.leader_among(&self.endpoints, &dialer));
+        let of_others = || self.leader_among_others(&dialer);
+        match timeout(PD_ENDPOINTS_HEAD_START, &mut of_named).await {
+            Ok(Ok(leader)) => Ok(leader),
+            Ok(Err(failure)) => of_others().await.ok_or(failure),
+            Err(_) => match select(of_named, pin!(of_others())).await {
+                Either::Left((Ok(leader), _)) | Either::Right((Some(leader), _)) => Ok(leader),
+                Either::Left((Err(failure), of_others)) => of_others.await.ok_or(failure),
+                Either::Right((None, of_named)) => of_named.await,
+            },
+        }
+    }
+
+    async fn leader_among_others(&self, dialer: &Dialer<'_>) -> Option<Leader> {
         let is_named = |url: &String| self.endpoints.iter().any(|named| address_in(named) == address_in(url));
-        let Members { cluster_id, urls: mut others } = self.members.get();
+        let mut others = self.members.get().urls;
         others.retain(|url| !is_named(url));
-        let leader = self.leader_among(&others, Some(cluster_id), &dialer).await.map_err(|_| failure)?;
+        let leader = self.leader_among(&others, dialer).await.ok()?;
         warn!(
             members = self.members.get().urls.join(","),
             "another member of PD has named its leader, and none of --pd-endpoints: if they are gone, name these for the next start"
         );
-        Ok(leader)
+        Some(leader)
     }
 
-    /// Asks all at once: one that hangs costs no time. They have to be `of_cluster`, where that is known.
-    async fn leader_among(
-        &self,
-        endpoints: &[String],
-        of_cluster: Option<u64>,
-        dialer: &Dialer<'_>,
-    ) -> Result<Leader, PdError> {
+    /// Asks all at once: one that hangs costs no time.
+    async fn leader_among(&self, endpoints: &[String], dialer: &Dialer<'_>) -> Result<Leader, PdError> {
         let mut asked = FuturesUnordered::new();
         for endpoint in endpoints {
             asked.push(async move { (endpoint, leader_from(endpoint, dialer).await) });
@@ -369,8 +381,7 @@ impl Pd {
         while let Some((endpoint, answer)) = asked.next().await {
             match answer {
                 Ok((leader, _))
-                    if of_cluster.is_some_and(|id| id != leader.cluster_id)
-                        || *self.cluster_id.get_or_init(|| leader.cluster_id) != leader.cluster_id =>
+                    if *self.cluster_id.get_or_init(|| leader.cluster_id) != leader.cluster_id =>
                 {
                     reasons.push(format!("{endpoint}: it belongs to another cluster than before"));
                 }

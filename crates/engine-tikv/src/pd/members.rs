@@ -16,12 +16,15 @@ pub struct PdMembers(Arc<Mutex<Members>>);
 pub(crate) struct Members {
     /// Another cluster may come to be where one of them was.
     pub(crate) cluster_id: u64,
+    /// In order.
     pub(crate) urls: Vec<String>,
 }
 
 impl From<GetMembersResponse> for Members {
     fn from(GetMembersResponse { header, members, .. }: GetMembersResponse) -> Members {
-        let urls = members.into_iter().flat_map(|member| member.client_urls).take(PD_MEMBERS_MAX).collect();
+        let mut urls =
+            Vec::from_iter(members.into_iter().flat_map(|member| member.client_urls).take(PD_MEMBERS_MAX));
+        urls.sort_unstable();
         Members { cluster_id: header.map_or(0, |header| header.cluster_id), urls }
     }
 }

@@ -116,8 +116,10 @@ impl Service<http::Request<Body>> for Signpost {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::REQUEST_TIME_MAX;
     use crate::pd::{LastConnections, Members, Pd};
     use crate::{Config, ConfigError, ConnectError, TikvEngine};
+    use tokio::time::timeout;
 
     /// The address of a member of this cluster, and what answers there.
     async fn member_of(cluster_id: u64, others: &[&String]) -> (String, impl Future + use<>) {
@@ -175,12 +177,44 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn nor_is_one_at_an_endpoint() {
+        let ((stranger, serves_another), (member, serves)) =
+            (member_of(2, &[]).await, member_of(1, &[]).await);
+        let asking = async {
+            for endpoints in [vec![stranger.clone()], vec![stranger, member.clone()]] {
+                let config = Config::new(endpoints);
+                config.pd_members.set(Members { cluster_id: 1, urls: vec![member.clone()] });
+                let pd = Pd::new(&config).unwrap();
+                pd.check_endpoints().await.unwrap();
+                assert_eq!(pd.find_leader().await.unwrap().cluster_id, 1);
+            }
+        };
+        tokio::select! {
+            () = asking => {}
+            _ = async { tokio::join!(serves, serves_another) } => unreachable!("they answer for ever"),
+        }
+    }
+
+    #[tokio::test]
+    async fn an_endpoint_that_is_silent_is_not_waited_for() {
+        let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let (member, serves) = member_of(1, &[]).await;
+        let config = Config::new(vec![silent.local_addr().unwrap().to_string()]);
+        config.pd_members.set(Members { cluster_id: 1, urls: vec![member.clone()] });
+        let pd = Pd::new(&config).unwrap();
+        tokio::select! {
+            found = timeout(REQUEST_TIME_MAX, pd.find_leader()) => assert!(found.unwrap().unwrap().url.contains(&member)),
+            _ = serves => unreachable!("it answers for ever"),
+        }
+    }
+
+    #[tokio::test]
     async fn a_member_that_names_who_led_before_is_not_believed() {
         let (leader, leads) = member_of(1, &[]).await;
         let (former, follows) = member_led_by(Some(&leader), 1, &[]).await;
         let (cut_off, lags) = member_led_by(Some(&former), 1, &[]).await;
         let pd = Pd::new(&Config::new(vec![cut_off])).unwrap();
-        // Asked only when that one has failed: so it has answered first.
+        // That one has a head start: so it answers first.
         pd.members.set(Members { cluster_id: 1, urls: vec![former] });
         tokio::select! {
             found = pd.find_leader() => assert_eq!(found.unwrap().url, format!("http://{leader}")),

@@ -383,3 +383,17 @@ async fn nothing_is_collected_while_an_async_commit_of_somebody_else_has_left_a_
     assert_eq!(cluster.calls("KvResolveLock").await, 0);
     assert_eq!(cluster.admin("/safepoint").await, "0");
 }
+
+/// As after PD's start. `tikv-client` would remember the region without one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_is_resolved_though_pd_has_once_known_no_leader_of_its_region() {
+    let cluster = Cluster::in_memory();
+    let (slot, record) = (cluster.key("a"), cluster.key("m"));
+    cluster.split(&record).await;
+    let engine = cluster.connect().await;
+    assert_eq!(values(&engine, &[&record, &cluster.key("n")]).await, [None, None]);
+    leave_uncommitted(&cluster, &slot, &record).await;
+    cluster.admin(LONG).await;
+    cluster.admin("/inject?method=GetRegion&kind=noleader&count=1").await;
+    assert_eq!(values(&engine, &[&record, &cluster.key("n")]).await, [None, None]);
+}

@@ -16,8 +16,12 @@ async fn a_new_member_of_pd_is_heard_of_though_nothing_has_failed() {
     let cluster = Cluster::with_faults();
     let (engine, new) = (cluster.connect().await, "http://127.0.0.1:1".to_owned());
     cluster.admin(&format!("/member?url={new}")).await;
-    look(engine.shared()).await;
-    assert!(engine.shared().config.pd_members.get().urls.contains(&new));
+    for is_news in [true, false] {
+        let before = engine.shared().client.made_at();
+        look(engine.shared()).await;
+        assert!(engine.shared().config.pd_members.get().urls.contains(&new));
+        assert_eq!(engine.shared().client.made_at() > before, is_news, "also by tikv-client");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
