@@ -1,5 +1,8 @@
 //! One batch as one transaction, tried until its outcome is certain or the time is up.
 
+use std::future::pending;
+use std::time::Duration;
+
 use base::{PlantedBug, begin_ahead, is_planted};
 use bytes::Bytes;
 use engine::{Batch, CommitError, Write};
@@ -12,7 +15,7 @@ use crate::error::{Refusal, is_about_locks, is_disk_full, is_entry_too_large, re
 use crate::limits::{COMMIT_TIME_MAX, SETTLE_TIME_MAX};
 use crate::retry::Tries;
 use crate::shared::Shared;
-use crate::transaction::{Lane, Mutations, Transaction};
+use crate::transaction::{Lane, Mutations, OVERDUE, Transaction};
 use crate::unavailable::{Access, Looker, UNAVAILABLE};
 
 /// What became of one transaction.
@@ -56,7 +59,7 @@ impl Shared {
     async fn commit_in_tries(&self, batch: &Batch) -> Result<(), CommitError> {
         let mutations = Mutations::of(batch).map_err(CommitError::Unavailable)?;
         let mut tries = self.tries(COMMIT_TIME_MAX);
-        let mut was_full = false;
+        let (deadline, mut was_full) = (batch.time_max.map(|time_max| tries.begun() + time_max), false);
         loop {
             if let Some(reason) = self.closed() {
                 return Err(CommitError::Closed(reason));
@@ -64,7 +67,12 @@ impl Shared {
             if batch.is_impatient && batch.needs(&self.transactions.unavailable().spans()) {
                 return Err(CommitError::Unavailable(UNAVAILABLE.to_owned()));
             }
-            let reason = match self.commit_once(batch, mutations.clone(), &mut tries).await {
+            if deadline.is_some_and(|deadline| self.config.clock.now() >= deadline) {
+                // No try lasts so long that it would be in vain.
+                self.note_unreached(keys(batch));
+                return Err(CommitError::Unavailable(OVERDUE.to_owned()));
+            }
+            let reason = match self.commit_once(batch, mutations.clone(), (&mut tries, deadline)).await {
                 Outcome::Committed => return Ok(()),
                 Outcome::Taken(key) => return Err(CommitError::Conflict { key }),
                 Outcome::Unknown(reason) => {
@@ -83,7 +91,7 @@ impl Shared {
                 Outcome::NotApplied(Cause::Other(reason)) => reason,
                 Outcome::NotApplied(Cause::Locks(reason)) => {
                     // Within the time of the commit: what was cleared until then stays so.
-                    let _ = tries.run(Box::pin(self.clear_the_way(batch))).await;
+                    let _ = tries.run(Box::pin(self.clear_the_way(batch, deadline))).await;
                     reason
                 }
             };
@@ -112,7 +120,12 @@ impl Shared {
         Ok(self.transactions.at(client, start, mutations, primary))
     }
 
-    async fn commit_once(&self, batch: &Batch, mutations: Mutations, tries: &mut Tries<'_>) -> Outcome {
+    async fn commit_once(
+        &self,
+        batch: &Batch,
+        mutations: Mutations,
+        (tries, deadline): (&mut Tries<'_>, Option<Duration>),
+    ) -> Outcome {
         let Some(primary) = primary(batch) else { return Outcome::Committed };
         let begun = self.config.clock.now();
         let mut txn = match tries.run_once(self.begin(mutations, primary.key())).await {
@@ -124,7 +137,7 @@ impl Shared {
             }
         };
         let begun = self.config.clock.now();
-        let error = match tries.run_once(txn.commit()).await {
+        let error = match tries.run_once(txn.commit(self.reached(deadline))).await {
             Ok(Ok(())) => return Outcome::Committed,
             Ok(Err(error)) => error,
             Err(_) => {
@@ -225,13 +238,21 @@ impl Shared {
     }
 
     /// Clears orphaned locks from the keys of the batch, unless that is about to be refused anyway.
-    async fn clear_the_way(&self, batch: &Batch) {
+    async fn clear_the_way(&self, batch: &Batch, deadline: Option<Duration>) {
         let mut keys = keys(batch);
         keys.sort_unstable();
         tokio::select! {
             biased;
             _ = self.transactions.unavailable().wait_for(|spans| batch.needs(spans)), if batch.is_impatient => {}
+            () = self.reached(deadline) => {}
             () = self.clear_orphans(keys.into_iter().map(alone).collect()) => {}
+        }
+    }
+
+    async fn reached(&self, deadline: Option<Duration>) {
+        match deadline {
+            Some(deadline) => self.config.clock.sleep_until(deadline).await,
+            None => pending().await,
         }
     }
 }

@@ -47,6 +47,9 @@ use crate::unavailable::{UNAVAILABLE, Unavailable};
 /// For how long the locks of a transaction of 1 MiB live. It grows with the root of the size, as in client-go (`ttlFactor`).
 const LOCK_TIME_OF_A_MIB: Duration = Duration::from_secs(6);
 
+/// Why a batch is refused when its [`Batch::time_max`] is over.
+pub(crate) const OVERDUE: &str = "a region of TiKV that it needs has not answered in time";
+
 /// Commits and rollbacks are small, and take locks out of everybody's way. That they may use the reserve of a disk TiKV knows itself.
 const UNLOCKING: Exempt = Exempt { from_flow_control: true, from_almost_full: false };
 
@@ -70,12 +73,14 @@ pub(crate) struct Mutations {
     /// be made again and again.
     is_read_next: bool,
     is_impatient: bool,
+    /// See [`Batch::time_max`].
+    is_in_haste: bool,
 }
 
 impl Mutations {
     /// An error where the batch inserts a key and writes it once more: no try of that can succeed.
     pub(crate) fn of(batch: &Batch) -> Result<Mutations, String> {
-        let Batch { class, writes, is_impatient } = batch;
+        let Batch { class, writes, is_impatient, time_max } = batch;
         let is_read_next =
             *class == BatchClass::Urgent && writes.iter().all(|write| matches!(write, Write::Insert(..)));
         Ok(Mutations {
@@ -83,6 +88,7 @@ impl Mutations {
             class: *class,
             is_read_next,
             is_impatient: *is_impatient,
+            is_in_haste: time_max.is_some(),
         })
     }
 }
@@ -203,12 +209,13 @@ impl Transaction {
     }
 
     /// `Ok`: the store of the primary key has said that it is committed, after those of all keys had said that they are locked.
-    /// After an error it may be committed too. The caller limits the time.
-    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
+    /// After an error it may be committed too; but not where it is `overdue` before all are locked. The caller limits the time.
+    pub(crate) async fn commit(&mut self, overdue: impl Future<Output = ()>) -> Result<(), Error> {
         tokio::select! {
             biased;
             locked = self.prewrite() => locked?,
             _ = self.loses_patience(&self.mutations.all) => return Err(Error::StringError(UNAVAILABLE.to_owned())),
+            () = overdue => return Err(Error::StringError(OVERDUE.to_owned())),
         }
         let (start_version, commit_version) = (self.start().version(), self.commit_version().await?);
         let commit = CommitRequest { start_version, commit_version, ..CommitRequest::default() };
@@ -318,11 +325,15 @@ impl Transaction {
 
     /// Takes its locks away, also those that are still on their way. It must be certain that it is not committed.
     ///
-    /// One that is impatient does not wait for those in regions that are unavailable.
+    /// One that is impatient does not wait for those in regions that are unavailable, and one in haste for none but that of its primary key.
     pub(crate) async fn roll_back(&self) -> Result<(), Error> {
         let rollback = BatchRollbackRequest { start_version: self.start().version(), ..Default::default() };
         let mut awaited =
             Vec::from_iter(self.mutations.all.iter().map(|mutation| Mutation::of_key(&mutation.key)));
+        if self.mutations.is_in_haste {
+            let secondaries = awaited.extract_if(.., |mutation| mutation.key != self.primary);
+            self.unlock_behind(rollback.clone(), secondaries.collect());
+        }
         loop {
             let unavailable = tokio::select! {
                 biased;

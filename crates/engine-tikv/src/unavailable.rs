@@ -134,7 +134,9 @@ impl Unavailable {
     }
 
     /// Those that were silent when they were `asked`. All at once: who leaves out what needs them is not to meet the next one.
-    fn add(&self, found: Vec<(Region, Silence)>, asked: Duration) {
+    ///
+    /// Probation is for the sake of others: unless these answer, it would only make a stall of the whole cluster longer.
+    fn add(&self, found: Vec<(Region, Silence)>, asked: Duration, others_answer: bool) {
         self.change(|Known { regions, back_since, .. }| {
             for (region, Silence { to, error }) in found {
                 let back = back_since.get(&(region.id, region.store_id));
@@ -143,7 +145,8 @@ impl Unavailable {
                 {
                     continue;
                 }
-                let is_on_probation = back.is_some_and(|back| asked < *back + RELAPSE_TIME_MAX);
+                let is_on_probation =
+                    others_answer && back.is_some_and(|back| asked < *back + RELAPSE_TIME_MAX);
                 let is_readable = to == Access::Write;
                 warn!(
                     region = region.id,
@@ -218,22 +221,27 @@ mod tests {
     }
 
     /// Of a region that was back at 5 s, led by store 7, and is found silent: whether it is on probation, if it is unavailable.
-    fn when_silent(store_id: u64, asked: Duration) -> Option<bool> {
+    fn when_silent(store_id: u64, asked: Duration, others_answer: bool) -> Option<bool> {
         let unavailable = Unavailable::new();
         unavailable.remove(&led_by(7), 5 * SECOND);
-        unavailable.add(vec![(led_by(store_id), Silence { to: Access::Read, error: String::new() })], asked);
+        unavailable.add(
+            vec![(led_by(store_id), Silence { to: Access::Read, error: String::new() })],
+            asked,
+            others_answer,
+        );
         unavailable.known.borrow().regions.get(&1).map(|region| region.is_on_probation)
     }
 
     #[test]
-    fn a_relapse_is_one_of_the_same_leader_and_soon() {
-        assert_eq!(when_silent(7, 6 * SECOND), Some(true));
-        assert_eq!(when_silent(8, 6 * SECOND), Some(false));
-        assert_eq!(when_silent(7, 5 * SECOND + RELAPSE_TIME_MAX), Some(false));
+    fn a_relapse_is_one_of_the_same_leader_and_soon_while_others_answer() {
+        assert_eq!(when_silent(7, 6 * SECOND, true), Some(true));
+        assert_eq!(when_silent(7, 6 * SECOND, false), Some(false));
+        assert_eq!(when_silent(8, 6 * SECOND, true), Some(false));
+        assert_eq!(when_silent(7, 5 * SECOND + RELAPSE_TIME_MAX, true), Some(false));
     }
 
     #[test]
     fn what_a_survey_has_found_before_a_region_was_back_counts_no_more() {
-        assert_eq!(when_silent(7, 4 * SECOND), None);
+        assert_eq!(when_silent(7, 4 * SECOND, true), None);
     }
 }

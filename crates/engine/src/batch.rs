@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::UnavailableSpans;
@@ -16,6 +18,9 @@ pub struct Batch {
     /// Whether it is to be refused as soon as it is known to need a part of the engine that is [unavailable](crate::Engine::unavailable).
     /// For who holds up others, and can make a batch without that part.
     pub is_impatient: bool,
+    /// After so long it is to be refused, if that is still possible; and then the key of its first insert is free again, whatever holds up
+    /// the others. For who has to insert that in time. Advice: an engine that is on one machine does not heed it.
+    pub time_max: Option<Duration>,
 }
 
 /// One write of a batch.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use base::{Clock, PlantedBug, Supervisor, TaskKind, is_planted};
+use base::{PlantedBug, Supervisor, TaskKind, is_planted};
 use layout::log::Slot;
 use model::{Event, KeyRange, LeaseId, Revision};
 use parking_lot::Mutex;
@@ -90,7 +90,6 @@ pub(crate) struct Asking {
     /// Held as long as somebody waits to hear that a batch is known.
     pub(crate) unsettled: mpsc::Sender<Infallible>,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) supervisor: Supervisor,
 }
 
@@ -128,7 +127,7 @@ impl Asking {
         let settled = Settled { taker: numbers.taker, slot, events };
         let request = asked.as_ref().map_or(0, |(request, _)| *request);
         self.line.say(FromOwner::Settle(self.tenure, request, settled));
-        let (shared, clock, unsettled) = (self.shared.clone(), self.clock.clone(), self.unsettled.clone());
+        let (shared, unsettled) = (self.shared.clone(), self.unsettled.clone());
         self.supervisor.spawn("answers", TaskKind::Request, async move {
             let is_known = match asked {
                 _ if is_planted(PlantedBug::OwnerAnswersFirst) => true,
@@ -140,7 +139,7 @@ impl Asking {
                 },
                 None => false,
             };
-            match is_known || shared.arrived(used, clock.as_ref()).await {
+            match is_known || shared.arrived(used).await {
                 true => done.into_iter().for_each(Done::answer),
                 false => done.into_iter().for_each(|done| done.fail(&not_known(used))),
             }

@@ -140,6 +140,11 @@ impl Leadership {
         self.leased.as_ref().is_none_or(|leased| now < *leased.seems_until.lock())
     }
 
+    /// How long it still seems to last; see [`Leadership::seems_to_last`]. Zero where there are no others.
+    pub(crate) fn time_left(&self, now: Duration) -> Duration {
+        self.leased.as_ref().map_or(Duration::ZERO, |leased| leased.seems_until.lock().saturating_sub(now))
+    }
+
     /// The time at which a record of the system partition begins to be written. If it becomes durable, the lease runs
     /// from then.
     pub(crate) async fn begin_record(&self) -> Result<Option<Duration>, ReadError> {

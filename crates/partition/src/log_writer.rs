@@ -121,8 +121,17 @@ impl LogWriter {
         class: BatchClass,
         writes: impl Fn() -> Vec<Write>,
     ) -> Result<Slot, AppendError> {
+        self.append_batch(revision, body, || Batch { writes: writes(), class, ..Batch::new() }).await
+    }
+
+    /// As [`LogWriter::append`]. A [`Batch::time_max`] is for all offers together.
+    pub(crate) async fn append_batch(
+        &mut self,
+        revision: Revision,
+        body: Body,
+        records: impl Fn() -> Batch,
+    ) -> Result<Slot, AppendError> {
         let slot = self.next;
-        let records = || Batch { writes: writes(), class, ..Batch::new() };
         append_to_all(&mut [self], vec![body], revision, records).await.map(|()| slot)
     }
 
@@ -136,22 +145,25 @@ impl LogWriter {
     ) -> Result<(), AppendError> {
         // Made anew for each offer: a second one is rare, and a copy at hand would cost every batch.
         let offer = || with_slots(records(), slots);
-        let (mut pause, slow_from) = (PAUSE_FIRST, self.now() + SLOW_REFUSAL_TIME_MIN);
+        let (mut pause, begun) = (PAUSE_FIRST, self.now());
         for offers_left in (0..OFFERS_MAX).rev() {
-            let offered = offer();
+            let mut offered = offer();
+            let deadline = offered.time_max.map(|time_max| begun + time_max);
+            offered.time_max = deadline.map(|deadline| deadline.saturating_sub(self.now()));
             let (bytes, is_impatient) = (offered.bytes(), offered.is_impatient);
             match self.engine.commit(offered).await {
                 Ok(()) => return Ok(()),
                 Err(CommitError::NoSpace(reason)) => return Err(AppendError::NoSpace(reason)),
                 Err(CommitError::Closed(reason)) => return Err(AppendError::Closed(reason)),
                 Err(CommitError::Unavailable(reason)) => {
-                    let is_slow = self.now() >= slow_from;
+                    let is_slow = self.now() >= begun + SLOW_REFUSAL_TIME_MIN;
                     if is_slow {
                         // Its clients may have timed out, and then nobody else says why.
                         let partition = self.partition.0;
                         warn!(partition, bytes, error = reason, "the engine has refused a batch");
                     }
                     if offers_left == 0
+                        || deadline.is_some_and(|deadline| self.now() + pause >= deadline)
                         || (is_slow && bytes >= HUGE_BATCH_BYTES)
                         || (is_impatient && offer().needs(&self.engine.unavailable()))
                     {

@@ -233,10 +233,8 @@ impl Ownership {
         line: Arc<Line>,
         (recalled, unsettled): (watch::Receiver<bool>, mpsc::Sender<Infallible>),
     ) -> Asking {
-        let world = &self.opening.world;
-        let (clock, supervisor) = (world.clock.clone(), world.supervisor.clone());
-        let keys = KeyRange::all();
-        Asking { tenure, keys, line, recalled, unsettled, shared: self.shared.clone(), clock, supervisor }
+        let (keys, supervisor) = (KeyRange::all(), self.opening.world.supervisor.clone());
+        Asking { tenure, keys, line, recalled, unsettled, shared: self.shared.clone(), supervisor }
     }
 
     /// Owns a partition until it is recalled or lost.
@@ -268,7 +266,7 @@ impl Ownership {
         let arrived = tokio::select! {
             biased;
             () = asking.recalled() => return Err("it is recalled already".to_owned()),
-            arrived = self.shared.arrived(revision, self.opening.world.clock.as_ref()) => arrived,
+            arrived = self.shared.arrived(revision) => arrived,
         };
         if !arrived || self.replica.is_behind() {
             // Else it would be given one partition after the other, and nobody could write that for as long again.

@@ -327,5 +327,5 @@ impl Reclaimer {
 /// An empty batch for deletions of what is freed. It is impatient: while it waited for a region that is down, it would hold a turn,
 /// and locks in the other regions that readers meet.
 pub(crate) fn reclaiming_batch() -> Batch {
-    Batch { writes: Vec::new(), class: BatchClass::Reclaim, is_impatient: true }
+    Batch { class: BatchClass::Reclaim, is_impatient: true, ..Batch::new() }
 }

@@ -17,6 +17,7 @@ mod unavailable;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{Failure, OthersFirst};
 use futures_util::FutureExt;
@@ -68,6 +69,8 @@ struct Round {
     at_hand: AtHand,
     /// Why the engine did not give such a value. It is not asked again: each try may take long, and the whole round waits.
     unreadable: Option<ReadFailure>,
+    /// For how long it has waited for such values.
+    fetched_for: Duration,
     /// About how many bytes it holds that its requests did not bring: these values, copies of them, and keys of ranges.
     grown_bytes: usize,
 }
@@ -298,6 +301,7 @@ impl Sequencer {
             done,
             at_hand: AtHand::default(),
             unreadable: None,
+            fetched_for: Duration::ZERO,
             grown_bytes: 0,
         })
     }

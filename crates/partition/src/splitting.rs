@@ -125,7 +125,7 @@ impl Splitting {
         let (space, (_, newest)) = (&self.shared.space, parent.end());
         let writes = vec![Write::Put(space.partitions_key(), space.encode_partitions(map))];
         // Impatient: the parent's writes wait for it, and need nothing of the region that would have the child's log.
-        let records = Batch { writes, class: BatchClass::Reclaim, is_impatient: true };
+        let records = Batch { writes, class: BatchClass::Reclaim, is_impatient: true, time_max: None };
         let logs = &mut [&mut **parent, child];
         let bodies = vec![Body::Filler, Body::Takeover];
         match append_to_all(logs, bodies, newest, || records.clone()).await {

@@ -61,6 +61,7 @@ pub(crate) struct Shared {
     pub(crate) space: KeySpace,
     pub(crate) batch: BatchLimits,
     pub(crate) turns: BatchTurns,
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) values: Values,
     pub(crate) pins: Arc<Pins>,
     pub(crate) previous: PreviousVersions,
@@ -212,7 +213,8 @@ impl Shared {
             batch,
             values,
             scan_turns: Arc::new(ScanTurns::new(clock.clone())),
-            turns: BatchTurns::new(batch.bytes_max, clock),
+            turns: BatchTurns::new(batch.bytes_max, clock.clone()),
+            clock,
             pins: Arc::default(),
             previous: PreviousVersions::default(),
             rests: Rests::default(),
@@ -401,12 +403,12 @@ impl Shared {
 
     /// Completes when everything through `revision` is visible here, and every follower was told; `false` when that takes
     /// too long.
-    pub(crate) async fn arrived(&self, revision: Revision, clock: &dyn Clock) -> bool {
+    pub(crate) async fn arrived(&self, revision: Revision) -> bool {
         if self.told_through() >= revision {
             return true;
         }
-        let late = clock.now() + BEHIND_TIME_MAX;
-        before(clock, late, self.shows(revision)).await.is_some()
+        let late = self.clock.now() + BEHIND_TIME_MAX;
+        before(self.clock.as_ref(), late, self.shows(revision)).await.is_some()
     }
 
     /// Completes when everything through `revision` is visible here, and every follower was told. Cancel-safe.

@@ -346,7 +346,7 @@ impl UserKeys {
 
     /// Completes when everything through `revision` is visible here, and every follower was told.
     async fn arrived(&self, revision: Revision) -> Result<(), NotConfirmed> {
-        match self.shared.arrived(revision, self.clock.as_ref()).await {
+        match self.shared.arrived(revision).await {
             true => Ok(()),
             false => Err(NotConfirmed::Behind),
         }

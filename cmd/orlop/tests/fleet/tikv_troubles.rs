@@ -1,6 +1,7 @@
 //! A TiKV that some servers do not reach, that sheds load, or that is full.
 
 use super::*;
+use crate::members::STEADY;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_alone_does_not_reach_a_store_of_tikv_gives_way() {
@@ -194,4 +195,26 @@ async fn a_leader_comes_back_though_the_members_of_pd_that_it_was_started_with_a
     sleeper.program.log_line("comes back");
     sleeper.program.log_line("store loaded");
     sleeper.ready().await;
+}
+
+/// Their changes are in the log of its heartbeats.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_outlives_a_region_of_the_leases_that_takes_no_writes() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_leases();
+    let [mut leader, other] = members_with(&cluster, ["a", "b"], &[STEADY]).await;
+    let (channel, term) = (other.connect().await, leader.status().await.raft_term);
+    let grant =
+        async |id| LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl: 600, id }).await;
+    for method in ["KvPrewrite", "KvBatchRollback"] {
+        cluster.admin(&format!("/inject?method={method}&kind=stall&count=1000000&region={region}"));
+    }
+    // Each try lasts for most of a lease.
+    grant(1).await.unwrap_err();
+    put(&channel, "key", "1").await.unwrap();
+    assert_eq!(get(&channel, "key").await.as_deref(), Some("1"));
+    leader.program.log_line("has not answered in time");
+    cluster.admin("/clear");
+    while grant(0).await.is_err() {}
+    assert_eq!(other.status().await.raft_term, term);
 }

@@ -130,7 +130,7 @@ async fn a_region_that_is_nowhere_to_be_found_keeps_no_other_one_from_being_unlo
     two.cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
     let (shared, mutations) = (engine.shared(), Mutations::of(&two.batch()).unwrap());
     let mut txn = shared.begin(mutations, &two.slot).await.unwrap();
-    txn.commit().await.unwrap_err();
+    txn.commit(std::future::pending()).await.unwrap_err();
     txn.roll_back().await.unwrap_err();
     assert_eq!(two.cluster.calls("KvBatchRollback").await, 1);
 
@@ -138,7 +138,7 @@ async fn a_region_that_is_nowhere_to_be_found_keeps_no_other_one_from_being_unlo
     let prewrites = two.cluster.calls("KvPrewrite").await;
     let mutations = Mutations::of(&two.batch()).unwrap();
     let mut next = shared.begin(mutations, &two.slot).await.unwrap();
-    next.commit().await.unwrap_err();
+    next.commit(std::future::pending()).await.unwrap_err();
     assert_eq!(two.cluster.calls("KvPrewrite").await, prewrites);
 }
 

@@ -109,7 +109,7 @@ async fn a_record_just_below_an_entry_of_tikvs_log_is_taken_and_a_larger_one_is_
         "{answer:?}"
     );
     assert_eq!(values(&engine, &[&slot, &beside]).await, [None, None]);
-    assert_eq!(cluster.calls("KvBatchRollback").await, 2, "the parts of one transaction");
+    assert_eq!(cluster.calls("KvBatchRollback").await, 1, "of one transaction");
     assert_eq!(engine.commit(with_slot_of(8_000_000)).await, Ok(()));
     assert_eq!(values(&engine, &[&slot]).await[0].as_ref().map(|value| value.len()), Some(8_000_000));
 }

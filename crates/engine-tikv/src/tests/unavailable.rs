@@ -1,14 +1,14 @@
 //! One region does not answer, and the others do (ADR 0054).
 
 use bytes::Bytes;
-use engine::{Batch, BatchClass, CommitError, Engine, KeySpan, ReadError, Write, successor};
+use engine::{Batch, BatchClass, CommitError, Direction, Engine, KeySpan, ReadError, Write, successor};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use super::cluster::{Cluster, batch_of, values};
 use super::left_locks::leave_uncommitted;
-use crate::limits::{LONG_READS_BYTES_MAX, LOOKING_COMMITS_MAX, PROBATION_ANSWERS};
-use crate::transaction::Mutations;
+use crate::limits::{LONG_READS_BYTES_MAX, LOOKING_COMMITS_MAX, PROBATION_ANSWERS, REQUEST_TIME_MAX};
+use crate::transaction::{Mutations, OVERDUE};
 use crate::unavailable::{Access, UNAVAILABLE};
 use crate::{Config, TikvEngine};
 
@@ -148,7 +148,7 @@ async fn batches_that_reclaim_look_one_at_a_time_and_leave_the_turns_to_those_th
     take_down(&cluster, &down, "stall").await;
     let deleting = |number| {
         let writes = vec![Write::Delete(cluster.key(&format!("n{number}")))];
-        is_refused(&engine, Batch { writes, class: BatchClass::Reclaim, is_impatient: true })
+        is_refused(&engine, Batch { writes, class: BatchClass::Reclaim, is_impatient: true, ..Batch::new() })
     };
     assert_eq!(join_all((0..LOOKING_COMMITS_MAX).map(deleting)).await, [true; LOOKING_COMMITS_MAX]);
     assert!(engine.unavailable().contains(&down));
@@ -269,9 +269,10 @@ async fn regions_that_answer_reads_and_take_no_writes_are_left_out_of_batches_an
 
     cluster.admin("/clear").await;
     until_only(&engine, 0).await;
-    let probed = [cluster.key("o"), cluster.key("t")].map(|key| successor(&key));
-    assert_eq!(engine.get_many(&probed).await, Ok(vec![None, None]));
-    assert_eq!(engine.commit(impatient(&cluster.key("c"), &probed.each_ref())).await, Ok(()));
+    let (snapshot, probed) =
+        (engine.snapshot().await.unwrap(), KeySpan { start: cluster.key("o"), end: Some(cluster.key("zz")) });
+    assert_eq!(snapshot.first(probed, Direction::Forward, false).await, Ok(None), "no probe is seen");
+    assert_eq!(engine.commit(impatient(&cluster.key("c"), &[&cluster.key("o")])).await, Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -324,4 +325,18 @@ async fn a_rollback_waits_for_no_region_that_is_found_meanwhile() {
     let keys = [second];
     let (rolled_back, _) = tokio::join!(txn.roll_back(), engine.get_impatiently(&keys));
     rolled_back.unwrap();
+}
+
+/// As that of leases, behind which a heartbeat has to be in time.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_whose_time_is_over_frees_its_slot_without_waiting_for_other_regions() {
+    let cluster = Cluster::with_faults();
+    let [slot, _, sick, _] = regions(&cluster).await;
+    let engine = cluster.connect().await;
+    make_sick(&cluster, &sick).await;
+    let hasty = Batch { time_max: Some(REQUEST_TIME_MAX / 2), ..batch_of(&slot, &[(&sick, "value")]) };
+    assert_eq!(engine.commit(hasty).await, Err(CommitError::Unavailable(OVERDUE.to_owned())));
+    assert!(engine.take_unreached().contains(&successor(&sick)), "others may get there");
+    assert_eq!(engine.commit(batch_of(&slot, &[])).await, Ok(()));
+    assert_eq!(cluster.calls("KvCheckTxnStatus").await, 0, "no lock was left in the way");
 }

@@ -178,7 +178,11 @@ impl Routes {
         let mut responses = vec![None; parts.len()];
         let places = &mut responses;
         let exchange = |store: Arc<Store>| async move {
-            store.send(requests, places).await?;
+            match store.send(requests, places).await {
+                // A probe. Reads get through, and are not to lose their connection and their routes with each.
+                Err(error) if is_late(&error) && self.traffic == Traffic::Reads && !S::IS_READ => {}
+                sent => sent?,
+            }
             places.iter().flatten().try_for_each(check_store).map_err(Error::RegionError)
         };
         let failure = self.ask(store_id, lane, exchange).await.err();

@@ -6,18 +6,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{KeySpan, successor};
+use engine::KeySpan;
 use futures_util::stream::{self, StreamExt};
-use tikv_client::Error;
+use tikv_client::{Error, TimestampExt};
 
 use super::{Access, Looker, Region, Silence};
 use crate::cursor::is_empty;
 use crate::error::text;
 use crate::limits::{
     LOOK_AFTER, PROBES_AT_ONCE_MAX, REGIONS_PER_ASK, REQUEST_TIME_MAX, SURVEY_PAUSE, SURVEYED_REGIONS_MAX,
+    SURVEYING_WRITES_MAX,
 };
 use crate::pd::Located;
 use crate::shared::Shared;
+
+/// What came of asking a region.
+pub(super) enum Probed {
+    Answers,
+    Silent(Silence),
+    /// It answers reads, and PD gives no timestamp for a write.
+    Unknown,
+}
 
 impl Shared {
     /// For beside a commit or a read of these `keys`: asks their regions again and again, once that has taken long. A leader that has lost
@@ -49,9 +58,9 @@ impl Shared {
 
     /// Those of the regions that do not answer are unavailable when all were asked. `at_each` is called as soon as one is found.
     async fn find_silent(&self, regions: Vec<Region>, at_once: usize, at_each: impl Fn(Access)) {
-        let asked = self.config.clock.now();
+        let (asked, count) = (self.config.clock.now(), regions.len());
         let probe = |region: Region| async {
-            let silence = self.silence_of(&region, REQUEST_TIME_MAX).await?;
+            let Probed::Silent(silence) = self.probe(&region, REQUEST_TIME_MAX).await else { return None };
             at_each(silence.to);
             Some((region, silence))
         };
@@ -62,11 +71,13 @@ impl Shared {
         }
         let unreached = silent.iter().filter(|(_, silence)| silence.to == Access::Read);
         self.note_unreached(unreached.map(|(region, _)| region.key.as_ref()).collect());
-        self.transactions.unavailable().add(silent, asked);
+        let others_answer = silent.len() < count;
+        self.transactions.unavailable().add(silent, asked, others_answer);
     }
 
     /// Asks the regions of `span`, as far as PD says which they are.
     async fn survey(&self, mut span: KeySpan, access: Access) {
+        let at_once = if access == Access::Write { SURVEYING_WRITES_MAX } else { REGIONS_PER_ASK };
         for _ in 0..SURVEYED_REGIONS_MAX / REGIONS_PER_ASK {
             let Ok(page) = self.pd.regions_from(&span.start, span.end.as_deref()).await else { return };
             let next = page.last().and_then(|last| last.span.end.clone());
@@ -74,7 +85,7 @@ impl Shared {
                 let key = located.span.start.clone().max(span.start.clone());
                 self.region_to_ask(located, key, access)
             };
-            self.find_silent(page.into_iter().map(region).collect(), REGIONS_PER_ASK, drop).await;
+            self.find_silent(page.into_iter().map(region).collect(), at_once, drop).await;
             let Some(start) = next else { return };
             span.start = start;
             if is_empty(&span) {
@@ -102,22 +113,28 @@ impl Shared {
     }
 
     /// Asks a region, and gives it `time_max` for each answer.
-    pub(super) async fn silence_of(&self, region: &Region, time_max: Duration) -> Option<Silence> {
+    pub(super) async fn probe(&self, region: &Region, time_max: Duration) -> Probed {
         let client = self.client.now();
         if let Some(error) =
             self.why_silent(self.transactions.probe(client.clone(), &region.key), time_max).await
         {
-            return Some(Silence { to: Access::Read, error });
+            return Probed::Silent(Silence { to: Access::Read, error });
         }
-        // Not the key itself, whose prewrite would take the probe for a conflict.
-        let key = successor(&region.key);
-        if region.access == Access::Read || region.span.end.as_ref() == Some(&key) {
-            return None;
+        if region.access == Access::Read {
+            return Probed::Answers;
         }
-        // That PD is away says nothing of the region.
-        let start = self.tries(time_max).run(client.current_timestamp()).await.ok()?.ok()?;
-        let error = self.why_silent(self.transactions.probe_writing(client, &key, start), time_max).await?;
-        Some(Silence { to: Access::Write, error })
+        let Ok(Ok(start)) = self.tries(time_max).run(client.current_timestamp()).await else {
+            return Probed::Unknown;
+        };
+        // One of its own. A prewrite of the same would take the probe for a conflict, and probes that were given up would wait for its latch in turn.
+        let key = Bytes::from([&region.key[..], &[0], &start.version().to_be_bytes()].concat());
+        if region.span.end.as_ref().is_some_and(|end| *end <= key) {
+            return Probed::Answers;
+        }
+        match self.why_silent(self.transactions.probe_writing(client, &key, start), time_max).await {
+            Some(error) => Probed::Silent(Silence { to: Access::Write, error }),
+            None => Probed::Answers,
+        }
     }
 
     async fn why_silent(

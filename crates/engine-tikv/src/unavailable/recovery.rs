@@ -7,7 +7,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::Semaphore;
 use tracing::info;
 
-use super::{Access, Region};
+use super::probes::Probed;
+use super::{Access, Region, Silence};
 use crate::limits::{
     PROBATION_ANSWERS, PROBATION_PAUSE, PROBE_PAUSE, PROBES_AT_ONCE_MAX, REQUEST_TIME_MAX, TRY_TIME_MAX,
 };
@@ -31,14 +32,13 @@ impl Shared {
                 return End::Back;
             }
             // At first longer than a request or a connection may take: only one that has failed has PD asked who leads by now.
-            let silence =
-                self.silence_of(region, if answers == 0 { TRY_TIME_MAX } else { REQUEST_TIME_MAX }).await;
-            answers = if silence.is_none() { answers + 1 } else { 0 };
+            let probed = self.probe(region, if answers == 0 { TRY_TIME_MAX } else { REQUEST_TIME_MAX }).await;
+            answers = if matches!(probed, Probed::Answers) { answers + 1 } else { 0 };
             if answers >= if region.is_on_probation { PROBATION_ANSWERS } else { 1 } {
                 self.transactions.forget_leader(&region.key);
                 return End::Back;
             }
-            let is_readable = silence.is_none_or(|silence| silence.to == Access::Write);
+            let is_readable = !matches!(probed, Probed::Silent(Silence { to: Access::Read, .. }));
             if std::mem::replace(&mut region.is_readable, is_readable) != is_readable {
                 self.transactions.unavailable().replace(region.id, region.clone());
             }

@@ -341,6 +341,23 @@ async fn who_was_catching_up_goes_on_with_that_before_it_keeps_others_from_leadi
 }
 
 #[tokio::test]
+async fn leases_and_alarms_that_cannot_be_written_cost_neither_the_lead_nor_a_compaction_beside_them() {
+    let engine = Arc::new(Troubled::default());
+    let wrapper = Arc::new(FaultEngine::new(engine.clone()));
+    let leader = Store::open(World { engine: wrapper.clone(), ..engine.world(1) }, leased()).await.unwrap();
+    let (revision, system) = (put(&leader.keys, "a").await, &leader.system);
+    wrapper.take_down([KeySpace::default().system_span().into()]);
+    let grant = system.grant(LeaseId(1), LeaseTtl::clamped(60, 1).unwrap());
+    let all =
+        async { tokio::join!(grant, system.raise(layout::system::Alarm::NoSpace), system.compact(revision)) };
+    let (granted, raised, compacted) = engine.within(LEASE.length * 3, all).await.unwrap();
+    for outcome in [granted, raised] {
+        assert!(matches!(outcome, Err(crate::SystemFailure::Unavailable(_))), "{outcome:?}");
+    }
+    assert_eq!((compacted, system.confirm().await), (Ok(()), Ok(())));
+}
+
+#[tokio::test]
 async fn a_record_of_the_leader_names_what_is_published_and_not_what_is_only_acknowledged() {
     let engine = Arc::new(Troubled::default());
     let wrapper = Arc::new(FaultEngine::new(engine.clone()));

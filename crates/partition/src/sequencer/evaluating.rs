@@ -1,5 +1,7 @@
 //! Evaluates the commands of a round in order, each on what those before it have changed. Nothing is durable yet.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use model::Txn;
 
@@ -21,18 +23,23 @@ use crate::values::{Found, ReadClass};
 const ROUNDS_MAX: usize = 128;
 /// A transaction may compare and keep values of so many bytes together: more than 128 of the largest by default.
 const NEEDED_BYTES_MAX: usize = 256 << 20;
+/// A round that has waited so long for values takes no further command: all that has a higher revision waits for it.
+const FETCH_TIME_MAX: Duration = Duration::from_millis(250);
 /// What a key takes in memory that a transaction has looked at, about.
 const LOOKED_AT_KEY_BYTES: usize = 200;
 
 impl Sequencer {
-    /// Evaluates commands until the round has grown by as much as a batch takes, which the last one may go beyond. Answers the others.
+    /// Evaluates commands until the round has grown by as much as a batch takes, which the last one may go beyond, or has taken long. Answers the others.
     pub(super) async fn evaluate_all(&mut self, commands: Vec<Command>, round: &mut Round) -> Vec<Command> {
         let (mut commands, mut changes) = (commands.into_iter(), 0);
         for command in commands.by_ref() {
             let before = round.pending.len();
             self.evaluate(command, round).await;
             changes += changes_in(round.pending.get(before..).unwrap_or_default());
-            if round.grown_bytes >= self.shared.batch.bytes_max || changes >= self.shared.batch.changes_max {
+            let is_full =
+                round.grown_bytes >= self.shared.batch.bytes_max || changes >= self.shared.batch.changes_max;
+            // Behind a failure the others are done with at once.
+            if is_full || round.fetched_for >= FETCH_TIME_MAX && round.unreadable.is_none() {
                 break;
             }
         }
@@ -164,7 +171,9 @@ impl Sequencer {
             return Err(failure.clone().into());
         }
         let keys: Vec<Bytes> = found.iter().map(|found| found.object_key.clone()).collect();
+        let since = self.shared.clock.now();
         let values = self.shared.values.load(found, self.newest, ReadClass::Impatient).await;
+        round.fetched_for += self.shared.clock.now().saturating_sub(since);
         if let Err(failure @ ReadFailure::Unavailable(_)) = &values {
             // What is known to be unavailable fails at once from now on, and says nothing of other keys.
             if !self.shared.engine.unavailable().contains_any(&keys) {

@@ -36,8 +36,12 @@ impl Sequencer {
         let class = if round.puts() { BatchClass::Normal } else { BatchClass::Reclaim };
         let bodies = self.bodies(round, held);
         let space = &self.shared.space;
-        let records =
-            || Batch { writes: writes_of(&round.pending, space, before), class, is_impatient: true };
+        let records = || Batch {
+            writes: writes_of(&round.pending, space, before),
+            class,
+            is_impatient: true,
+            time_max: None,
+        };
         let mut logs: Vec<&mut LogWriter> = held.iter_mut().map(|log| &mut **log).collect();
         append_to_all(&mut logs, bodies, self.newest, records).await
     }

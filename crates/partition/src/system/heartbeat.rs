@@ -14,6 +14,8 @@ pub(crate) struct Heartbeat {
     clock: Arc<dyn Clock>,
     interval: Duration,
     next: Duration,
+    /// Whether the log takes a record in half of the interval, as far as is known: one that is given up has to be rolled back, too.
+    is_quick: bool,
     stopping: Shutdown,
     /// Transactions that are under way take some of it.
     room: Arc<Semaphore>,
@@ -27,12 +29,24 @@ impl Heartbeat {
         room: Arc<Semaphore>,
     ) -> Heartbeat {
         let interval = lease.beat();
-        Heartbeat { next: clock.now() + interval, clock, interval, stopping, room }
+        Heartbeat { next: clock.now() + interval, clock, interval, is_quick: true, stopping, room }
     }
 
     /// A record is being written, which shows it as well.
     pub(super) fn shown(&mut self) {
         self.next = self.clock.now() + self.interval;
+    }
+
+    /// The record that was [shown](Heartbeat::shown) last is done with. One that was late says something of the log only if it `is_alone`: nothing but its slot.
+    pub(super) fn ended(&mut self, is_durable: bool, is_alone: bool) {
+        let is_quick = is_durable && self.clock.now() + self.interval / 2 < self.next;
+        self.is_quick = is_quick || self.is_quick && !is_alone;
+    }
+
+    /// For how long another record may be tried, so that a heartbeat behind it is in time for a lease that has so much `left`. `None` where
+    /// that would be as slow.
+    pub(super) fn time_for_others(&self, left: Duration) -> Option<Duration> {
+        self.is_quick.then(|| left.saturating_sub(self.interval))
     }
 
     /// Completes when a record has to be written. Cancel-safe.
@@ -67,6 +81,21 @@ mod tests {
         assert!(is_due(&heartbeat));
         heartbeat.shown();
         assert!(!is_due(&heartbeat));
+    }
+
+    #[test]
+    fn time_is_kept_for_a_heartbeat_only_while_that_is_quick() {
+        let clock = Arc::new(ManualClock::default());
+        let mut heartbeat = Heartbeat::new(LEASE, clock.clone(), Shutdown::new(), room());
+        let mut after = |took, is_durable, is_alone| {
+            heartbeat.shown();
+            clock.advance(took);
+            heartbeat.ended(is_durable, is_alone);
+            heartbeat.time_for_others(LEASE.length)
+        };
+        let (quick, late, kept) = (LEASE.beat() / 4, LEASE.beat() / 2, Some(LEASE.length - LEASE.beat()));
+        assert_eq!([after(late, true, true), after(quick, false, true)], [None, None]);
+        assert_eq!([after(quick, true, false), after(late, false, false)], [kept, kept]);
     }
 
     #[test]

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::Failure;
-use engine::{BatchClass, Write};
+use engine::{Batch, BatchClass, Write};
 use layout::KeySpace;
 use layout::log::{Body, PartitionId, SystemChange};
 use layout::meta::Reclaimed;
@@ -22,6 +23,8 @@ use crate::log_writer::{AppendError, LogWriter};
 
 /// A batch takes at most this many changes.
 const BATCH_CHANGES_MAX: usize = 4096;
+/// A record with leases or alarms that leaves no time for a heartbeat is tried so often, each time behind one: by default for some 4 s together.
+const LEASE_RECORD_TRIES_MAX: usize = 3;
 
 /// A change that the sequencer is asked to make, and whom to tell how that went.
 pub(crate) type Command = (SystemChange, Answer);
@@ -55,9 +58,22 @@ struct Round {
 }
 
 impl Round {
-    fn grants(&self) -> bool {
-        self.changes.iter().any(|change| matches!(change, SystemChange::LeaseGranted(..)))
+    fn heartbeat() -> Round {
+        Round { beat: true, ..Round::default() }
     }
+
+    fn grants(&self) -> bool {
+        self.changes.iter().any(is_grant)
+    }
+}
+
+fn is_grant(change: &SystemChange) -> bool {
+    matches!(change, SystemChange::LeaseGranted(..))
+}
+
+/// Whether it is one of leases or alarms, whose records lie far from the log.
+fn is_of_tables(change: &SystemChange) -> bool {
+    !matches!(change, SystemChange::Compacted(_))
 }
 
 /// Lets another process take over without the silence, as the last thing done in the system partition's `log`.
@@ -72,12 +88,8 @@ pub(crate) async fn give_up(leadership: &Leadership, log: &mut LogWriter, publis
 impl SystemSequencer {
     /// Runs until every sender of commands is gone, or the partition is given up or lost.
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
-        while let Some((mut commands, beat)) = self.next().await {
-            while commands.len() < BATCH_CHANGES_MAX {
-                let Ok(command) = self.commands.try_recv() else { break };
-                commands.push(command);
-            }
-            if let Err(lost) = self.commit(commands, beat).await {
+        while let Some((commands, beat)) = self.next().await {
+            if let Err(lost) = self.take_turn(commands, beat).await {
                 self.refuse_waiting(&lost).await;
                 return Err(lost);
             }
@@ -120,25 +132,38 @@ impl SystemSequencer {
         }
     }
 
-    async fn commit(&mut self, commands: Vec<Command>, beat: bool) -> Result<(), Failure> {
-        let round = self.evaluate(commands, beat);
-        let (round, outcome) = match self.append(&round).await {
-            Err(AppendError::NoSpace(reason)) if round.grants() => {
+    /// Writes a heartbeat if it is time to `beat`, and then what waits. Not in one record: the leases may be in a region that is slow.
+    async fn take_turn(&mut self, mut commands: Vec<Command>, beat: bool) -> Result<(), Failure> {
+        if beat {
+            self.commit(Round::heartbeat()).await?;
+        }
+        while commands.len() < BATCH_CHANGES_MAX {
+            let Ok(command) = self.commands.try_recv() else { break };
+            commands.push(command);
+        }
+        if commands.is_empty() { Ok(()) } else { self.commit(self.evaluate(commands)).await }
+    }
+
+    async fn commit(&mut self, mut round: Round) -> Result<(), Failure> {
+        let mut tries = 0;
+        let outcome = loop {
+            let deadline = self.deadline_of(&round);
+            match self.append(&round, deadline).await {
                 // The disk is full for new leases; what frees space must still get through.
-                let mut rest = Vec::new();
-                for (change, answer, _) in round.answers {
-                    match change {
-                        SystemChange::LeaseGranted(..) => {
-                            let _ = answer.send(Err(SystemFailure::NoSpace(reason.clone())));
-                        }
-                        _ => rest.push((change, answer)),
+                Err(AppendError::NoSpace(reason)) if round.grants() => {
+                    round = self.refuse(round, is_grant, &SystemFailure::NoSpace(reason));
+                }
+                Err(AppendError::Refused(reason)) if deadline.is_some() => {
+                    tries += 1;
+                    if tries == LEASE_RECORD_TRIES_MAX {
+                        round = self.refuse(round, is_of_tables, &SystemFailure::Unavailable(reason));
+                    }
+                    if let Err(error) = self.append(&Round::heartbeat(), None).await {
+                        break Err(error);
                     }
                 }
-                let round = self.evaluate(rest, round.beat);
-                let outcome = self.append(&round).await;
-                (round, outcome)
+                outcome => break outcome,
             }
-            outcome => (round, outcome),
         };
         let is_taken = outcome.is_ok();
         self.settle(round, outcome)?;
@@ -146,8 +171,25 @@ impl SystemSequencer {
         if is_taken { self.trim().await } else { Ok(()) }
     }
 
-    fn evaluate(&self, commands: Vec<Command>, beat: bool) -> Round {
-        let mut round = Round { beat, ..Round::default() };
+    /// Until when the record of a round may be tried: the lead must not be lost over the region of leases and alarms (ADR 0056).
+    fn deadline_of(&self, round: &Round) -> Option<Duration> {
+        let heartbeat = self.heartbeat.as_ref().filter(|_| round.changes.iter().any(is_of_tables))?;
+        let now = self.log.now();
+        Some(now + heartbeat.time_for_others(self.leadership.time_left(now))?)
+    }
+
+    /// Fails the changes of a round that are meant, and evaluates the others anew.
+    fn refuse(&self, round: Round, is_meant: fn(&SystemChange) -> bool, failure: &SystemFailure) -> Round {
+        let commands = round.answers.into_iter().map(|(change, answer, _)| (change, answer));
+        let (refused, rest): (Vec<_>, Vec<_>) = commands.partition(|(change, _)| is_meant(change));
+        for (_, answer) in refused {
+            let _ = answer.send(Err(failure.clone()));
+        }
+        self.evaluate(rest)
+    }
+
+    fn evaluate(&self, commands: Vec<Command>) -> Round {
+        let mut round = Round::default();
         for (change, answer) in commands {
             let outcome = self.evaluate_change(change, &mut round);
             round.answers.push((change, answer, outcome));
@@ -208,7 +250,7 @@ impl SystemSequencer {
 
     /// Writes the round's changes as one record, which proves that nobody has taken over and extends the lease. An
     /// answer without a change needs that proof as well.
-    async fn append(&mut self, round: &Round) -> Result<(), AppendError> {
+    async fn append(&mut self, round: &Round, deadline: Option<Duration>) -> Result<(), AppendError> {
         if round.changes.is_empty() && !round.beat {
             let confirmed = self.leadership.confirm().await;
             return confirmed.map_err(|error| AppendError::Refused(error.to_string()));
@@ -223,10 +265,13 @@ impl SystemSequencer {
         let may_be_refused = round.grants() && self.heartbeat.is_none();
         let class = if may_be_refused { BatchClass::Normal } else { BatchClass::Urgent };
         let body = Body::System(round.changes.clone());
-        let space = &self.space;
-        let writes = || writes_of(round, space);
-        let since = self.log.now();
-        let appended = self.log.append(self.revision(), body, class, writes).await;
+        let (space, since) = (&self.space, self.log.now());
+        let time_max = deadline.map(|deadline| deadline.saturating_sub(since));
+        let records = || Batch { writes: writes_of(round, space), class, time_max, is_impatient: false };
+        let appended = self.log.append_batch(self.revision(), body, records).await;
+        if let Some(heartbeat) = &mut self.heartbeat {
+            heartbeat.ended(appended.is_ok(), round.changes.is_empty() && round.trim.is_none());
+        }
         // Also of one that was refused: an owner that is refused as slowly is not to blame.
         self.leadership.note_record(self.log.now().saturating_sub(since));
         // A trim writes to other regions too, and says nothing of whether there is space for heartbeats.
@@ -244,8 +289,8 @@ impl SystemSequencer {
     /// and the gap would look like damage. What the engine does not take is tried again after the next change.
     async fn trim(&mut self) -> Result<(), Failure> {
         let Some(trim @ Trim { through, .. }) = self.trail.trim() else { return Ok(()) };
-        let round = Round { beat: true, trim: Some(trim), ..Round::default() };
-        let outcome = self.append(&round).await;
+        let round = Round { trim: Some(trim), ..Round::heartbeat() };
+        let outcome = self.append(&round, None).await;
         match &outcome {
             Ok(()) => self.trail.trimmed(through),
             Err(error) => warn!(?error, "the system partition's log is not trimmed yet"),

@@ -103,6 +103,18 @@ impl Machine {
         Machine::process_by(clock, engine, Arc::new(SeededRandom::new(1)), settings).await.unwrap()
     }
 
+    /// One whose time passes as its engine is delayed.
+    pub async fn with_delays(settings: Settings) -> Machine {
+        let clock = ManualClock::default();
+        let of_engine = clock.clone();
+        let delay = Arc::new(move |time| -> Pin<Box<dyn Future<Output = ()> + Send>> {
+            of_engine.advance(time);
+            Box::pin(tokio::task::yield_now())
+        });
+        let engine = Arc::new(FaultEngine::with_delay(Arc::new(MemoryEngine::new()), delay));
+        Machine::process_by(Arc::new(clock), engine, Arc::new(SeededRandom::new(1)), settings).await.unwrap()
+    }
+
     async fn process_by(
         clock: Arc<dyn Clock>,
         engine: Arc<FaultEngine>,

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ManualClock;
+use engine::fault::ReadFault;
 use engine::{Engine, KeySpan};
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use layout::log::{PartitionId, Slot};
 use model::{
     Compare, CompareOperator, CompareTarget, DeleteOp, KeyRange, LeaseId, LeaseTtl, Op, RangeOp,
@@ -15,7 +17,7 @@ use model::{
 use partition::{ReadFailure, SplitFailure, TxnFailure};
 use tokio::sync::mpsc;
 
-use crate::common::{Machine, forgetful, key, put, put_op, settle, space};
+use crate::common::{Machine, USER, forgetful, key, put, put_op, settle, space};
 use crate::turns::{Closed, narrow};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -96,6 +98,27 @@ async fn after_six_seconds_its_client_hears_that_it_has_not_happened() {
     assert_eq!(newest(&machine).await, (2, 1));
 }
 
+/// Puts "a" if the key with this name holds "1".
+fn put_if_one(name: &str) -> Txn {
+    let (range, target) = (KeyRange::single(&key(name)), CompareTarget::Value("1".into()));
+    Txn { compares: vec![Compare { range, operator: CompareOperator::Equal, target }], ..put("a", name) }
+}
+
+/// Nothing above their revisions would be shown for as long as all reads take together.
+#[tokio::test]
+async fn those_who_compare_values_that_are_slow_to_read_share_no_batch() {
+    for (delay, batches) in [(SECOND / 100, 1), (SECOND, 3)] {
+        let machine = Machine::with_delays(forgetful()).await;
+        for name in ["b", "c", "d", "e"] {
+            machine.put(name, "1").await;
+        }
+        let before = machine.slots(USER).await.len();
+        machine.engine.script_reads([ReadFault::Delay(delay); 6]);
+        try_join_all(["b", "c", "d"].map(|name| machine.txn(put_if_one(name)))).await.unwrap();
+        assert_eq!(machine.slots(USER).await.len() - before, batches);
+    }
+}
+
 #[tokio::test]
 async fn who_compares_a_value_there_fails_and_who_compares_another_in_the_same_batch_does_not() {
     let machine = Machine::start(forgetful()).await;
@@ -103,12 +126,7 @@ async fn who_compares_a_value_there_fails_and_who_compares_another_in_the_same_b
         machine.put(name, "1").await;
     }
     machine.engine.take_down([objects_of("b")]);
-    let put_if = |name| {
-        let (range, target) = (KeyRange::single(&key(name)), CompareTarget::Value("1".into()));
-        let compares = vec![Compare { range, operator: CompareOperator::Equal, target }];
-        machine.txn(Txn { compares, ..put("a", name) })
-    };
-    let (needy, other) = tokio::join!(put_if("b"), put_if("c"));
+    let (needy, other) = tokio::join!(machine.txn(put_if_one("b")), machine.txn(put_if_one("c")));
     assert!(matches!(needy, Err(TxnFailure::Read(ReadFailure::Unavailable(_)))), "{needy:?}");
     other.unwrap();
     assert_eq!(newest(&machine).await, (4, 3));
