@@ -18,12 +18,21 @@ use proto::peer::ProbeRequest;
 use thiserror::Error;
 use tracing::{info, warn};
 
-use super::{Connection, Left, Peers, remote};
+use super::remote::MemberLink;
+use super::{Left, Peers, remote};
 
 /// How many members are asked at a time.
 const PROBES_MAX: usize = 8;
 /// How long one may take to answer; and how often a server looks whether there is something to ask.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
+/// The pause before one that has read the keys is asked again.
+const WITNESS_PAUSE: Duration = Duration::from_millis(500);
+
+/// Whom this process compares itself with.
+enum Witness {
+    Leader,
+    Other(MemberLink),
+}
 
 /// This process does not reach a part of the engine that another one does.
 #[derive(Clone, Debug, Error)]
@@ -85,23 +94,34 @@ impl Probing {
         Some(error)
     }
 
-    /// Another member has to read the keys before and after this process has tried in vain: else they may have been away for all.
+    /// One other member has to read the keys all the while that this process tries in vain: else they may have been away for all, or be in a
+    /// store that is late by chance.
     async fn compare(&self, keys: &[Bytes]) -> Option<EngineUnreached> {
-        self.one_that_reads(keys).await?;
-        let error = self.why_unreached(keys).await?;
-        Some(EngineUnreached { other: self.one_that_reads(keys).await?, error })
+        let (witness, _) = self.one_that_reads(keys).await?;
+        let error = tokio::select! {
+            biased;
+            error = self.why_unreached(keys) => error?,
+            () = async {
+                while self.name_if_it_reads(&witness, keys).await.is_some() {
+                    self.clock.sleep(WITNESS_PAUSE).await;
+                }
+            } => return None,
+        };
+        // Of those who are members by now.
+        let (_, other) = self.one_that_reads(keys).await?;
+        Some(EngineUnreached { other, error })
     }
 
-    /// The name of a member that reads the keys. The leader asks all others, and these ask the leader.
-    async fn one_that_reads(&self, keys: &[Bytes]) -> Option<String> {
+    /// A member that reads the keys, and its name. The leader asks all others, and these ask the leader.
+    async fn one_that_reads(&self, keys: &[Bytes]) -> Option<(Witness, String)> {
         if !self.peers.standing.leads_here() {
-            return self.name_if_it_reads(ready(self.peers.standing.link.connection()?), keys).await;
+            return self.name_if_it_reads(&Witness::Leader, keys).await.map(|name| (Witness::Leader, name));
         }
         let mut others = self.peers.live(self.clock.now());
         others.retain(|member| member.incarnation != self.peers.own.incarnation);
         let ask = |other: Member| async move {
-            let link = self.peers.owners.connect(&other);
-            self.name_if_it_reads(link.connected(), keys).await
+            let witness = Witness::Other(self.peers.owners.connect(&other));
+            self.name_if_it_reads(&witness, keys).await.map(|name| (witness, name))
         };
         let found = stream::iter(others).map(ask).buffer_unordered(PROBES_MAX).filter_map(ready).next().await;
         if found.is_none() {
@@ -112,15 +132,14 @@ impl Probing {
         found
     }
 
-    /// Who is at the other end of a connection, if that one reads the keys in time.
-    async fn name_if_it_reads(
-        &self,
-        connected: impl Future<Output = Connection>,
-        keys: &[Bytes],
-    ) -> Option<String> {
+    /// Who that is, if it reads the keys in time.
+    async fn name_if_it_reads(&self, witness: &Witness, keys: &[Bytes]) -> Option<String> {
         let request = ProbeRequest { cluster_id: self.peers.cluster_id, keys: keys.to_vec() };
         let probe = async {
-            let connection = connected.await;
+            let connection = match witness {
+                Witness::Leader => self.peers.standing.link.connection()?,
+                Witness::Other(link) => link.connected().await,
+            };
             let name = connection.peer.name.clone();
             remote::client(connection).probe(request).await.is_ok().then_some(name)
         };
