@@ -181,11 +181,7 @@ impl Shared {
         }
         // Where one of several logs ends, nothing at or below the published revision can follow in it.
         let end = Some(*revisions.end()).filter(|end| !is_whole_store && *end < Revision::MAX);
-        let (mut changes, mut through) = ahead.merged(from, end);
-        if let Some(cut) = cut_at(&changes, EVENT_BYTES_PER_STEP_MAX) {
-            through = changes.get(cut).map_or(through, |first_left| first_left.revision.previous());
-            changes.truncate(cut);
-        }
+        let (changes, through) = ahead.merged(from, end, EVENT_BYTES_PER_STEP_MAX);
         let key_values = self.key_values(&changes, from, class).await?;
         let events = changes.into_iter().zip(key_values);
         let events = events.map(|(change, key_value)| Arc::new(event_to_keep(change, key_value)));
@@ -345,19 +341,3 @@ const TOMBSTONE: model::KeyMeta = model::KeyMeta {
     lease: model::LeaseId::NONE,
     value_len: 0,
 };
-
-/// Where to cut `changes`, between two revisions, so that the values before hold about `bytes_max`; `None` when
-/// they hold less.
-fn cut_at(changes: &[Change], bytes_max: usize) -> Option<usize> {
-    let mut bytes = 0;
-    let mut last = None;
-    changes.iter().position(|change| {
-        let cut = bytes >= bytes_max && last != Some(change.revision);
-        last = Some(change.revision);
-        bytes += change.key.as_slice().len();
-        if let ChangeKind::Put(meta) = change.kind {
-            bytes += meta.value_len as usize;
-        }
-        cut
-    })
-}

@@ -3,10 +3,12 @@
 //! A step ends where the page of the busiest log does. The pages of quieter ones reach much further, and serve the next steps too: to
 //! read every log for every step would be slower than they are written.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::ops::RangeInclusive;
 
 use layout::log::{PartitionId, Slot};
-use model::{Change, Revision};
+use model::{Change, ChangeKind, Revision};
 
 /// Some of the changes that one log tells, in the order of their revisions.
 pub(super) struct ChangesPage {
@@ -22,6 +24,12 @@ pub(super) struct ChangesPage {
 }
 
 impl ChangesPage {
+    fn within(&self, revisions: RangeInclusive<Revision>) -> &[Change] {
+        let first = self.changes.partition_point(|change| change.revision < *revisions.start());
+        let end = self.changes.partition_point(|change| change.revision <= *revisions.end());
+        self.changes.get(first..end).unwrap_or_default()
+    }
+
     /// Whether half of it is left at least. One that is nearly used up would make the step short, and some page always is.
     fn lasts_from(&self, from: Revision) -> bool {
         self.complete || self.through.get() - from.get() >= from.get() - self.from.get()
@@ -57,15 +65,34 @@ impl ReadAhead {
     }
 
     /// The changes from `from` on as far as all logs are known, and how far that is: through `end` where all are complete, or without
-    /// one as far as the longest goes.
-    pub(super) fn merged(&self, from: Revision, end: Option<Revision>) -> (Vec<Change>, Revision) {
+    /// one as far as the longest goes. But only until their keys and values hold `bytes_max`, and the rest of that revision.
+    ///
+    /// It costs what it answers: the pages of a thousand logs may have a million changes, and serve a hundred steps.
+    pub(super) fn merged(
+        &self,
+        from: Revision,
+        end: Option<Revision>,
+        bytes_max: usize,
+    ) -> (Vec<Change>, Revision) {
         let pages = || self.pages.values();
         let known = pages().filter(|page| !page.complete).map(|page| page.through).chain(end).min();
         let through = known.or_else(|| pages().map(|page| page.through).max()).unwrap_or(Revision::NONE);
-        let of_step = |change: &&Change| (from..=through).contains(&change.revision);
-        let mut changes: Vec<Change> =
-            pages().flat_map(|page| &page.changes).filter(of_step).cloned().collect();
-        changes.sort_by_key(|change| change.revision);
+        let mut rests = Vec::from_iter(pages().map(|page| page.within(from..=through)));
+        let first_of = |log, rest: &[Change]| Some(Reverse((rest.first()?.revision, log)));
+        let mut next =
+            BinaryHeap::from_iter(rests.iter().enumerate().filter_map(|(log, rest)| first_of(log, rest)));
+        let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);
+        while let Some(Reverse((revision, log))) = next.pop() {
+            if bytes >= bytes_max && changes.last().is_some_and(|last| last.revision < revision) {
+                return (changes, revision.previous());
+            }
+            let Some(rest) = rests.get_mut(log) else { continue };
+            if let Some(change) = rest.split_off_first() {
+                bytes += bytes_of(change);
+                changes.push(change.clone());
+            }
+            next.extend(first_of(log, rest));
+        }
         (changes, through.max(from.previous()))
     }
 
@@ -74,5 +101,58 @@ impl ReadAhead {
         self.pages.iter().filter_map(move |(log, page)| {
             Some((*log, page.passed.iter().rfind(|(revision, _)| *revision <= through)?.1))
         })
+    }
+}
+
+fn bytes_of(change: &Change) -> usize {
+    let value_len = match change.kind {
+        ChangeKind::Put(meta) => meta.value_len as usize,
+        ChangeKind::Delete => 0,
+    };
+    change.key.as_slice().len() + value_len
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Key;
+
+    use super::*;
+
+    /// Of deletions of one key of one byte, at these revisions.
+    fn page(key: &'static str, revisions: &[i64], through: i64) -> ChangesPage {
+        let (key, through) = (Key::new(key).unwrap(), Revision::new(through));
+        let change = |revision: &i64| Change {
+            key: key.clone(),
+            revision: Revision::new(*revision),
+            previous: Revision::FIRST,
+            kind: ChangeKind::Delete,
+        };
+        ChangesPage {
+            changes: revisions.iter().map(change).collect(),
+            from: Revision::FIRST,
+            through,
+            complete: false,
+            passed: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn logs_are_merged_as_far_as_all_are_known_and_a_step_ends_between_two_revisions() {
+        let mut ahead = ReadAhead::default();
+        ahead.add(PartitionId(2), page("b", &[3, 4, 7], 8));
+        ahead.add(PartitionId(1), page("a", &[2, 4, 4, 9], 9));
+        let merged =
+            |bytes_max| {
+                let (changes, through) = ahead.merged(Revision::new(3), None, bytes_max);
+                (
+                    Vec::from_iter(changes.iter().map(|change| {
+                        format!("{}{}", change.key.as_slice().escape_ascii(), change.revision)
+                    }))
+                    .join(" "),
+                    through.get(),
+                )
+            };
+        assert_eq!(merged(100), ("b3 a4 a4 b4 b7".to_owned(), 8));
+        assert_eq!(merged(2), ("b3 a4 a4 b4".to_owned(), 6));
     }
 }
