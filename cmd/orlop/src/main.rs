@@ -17,12 +17,14 @@ fn main() -> ExitCode {
 }
 
 fn serve(config: &Config) -> ExitCode {
-    match node::run(config) {
+    let code = match node::run(config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
             // Where it was not started yet.
             log::start(config.log, None);
             console::fail(config.log, &reason)
         }
-    }
+    };
+    log::flush();
+    code
 }

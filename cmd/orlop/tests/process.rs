@@ -3,6 +3,7 @@
 mod clients;
 mod program;
 
+use std::io::Write;
 use std::net::TcpListener;
 
 use program::{Program, output, text};
@@ -197,4 +198,16 @@ fn the_name_of_a_missing_configuration_file_is_said() {
     let expected =
         "orlop: /nowhere/orlop.toml: the configuration file cannot be read: No such file or directory";
     assert!(text(&refused.stderr).starts_with(expected), "{}", text(&refused.stderr));
+}
+
+/// As with a collector of logs that hangs.
+#[tokio::test]
+async fn a_server_whose_log_is_not_read_serves_and_stops() {
+    let (_unread, mut log) = std::io::pipe().unwrap();
+    log.write_all(&vec![0; rustix::pipe::fcntl_getpipe_size(&log).unwrap()]).unwrap();
+    let mut server = Program::start_logging_to(log, &[FREE_PORT, "--engine=memory", "--log-level=debug"]);
+    let channel = clients::connect(&server.address()).await;
+    clients::put(&channel, "key", "1").await.unwrap();
+    server.signal(Signal::TERM);
+    assert_eq!(server.wait().0, Some(0));
 }

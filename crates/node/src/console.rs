@@ -9,6 +9,7 @@ use tracing::{error, info};
 use crate::app::App;
 use crate::config::{Config, LogConfig, LogFormat, Problems};
 use crate::greeting::greeting;
+use crate::log;
 
 /// The command line or the configuration cannot be used: `EX_USAGE` of sysexits.h.
 const USAGE: u8 = 64;
@@ -45,6 +46,8 @@ pub fn greet(config: &Config, app: &App) {
         info!(%url, "serving metrics and health");
     }
     if config.log.format == LogFormat::Human {
+        // On a terminal it is the last thing to be seen.
+        log::flush();
         // A closed standard output is no reason not to serve.
         let _ = std::io::stdout().lock().write_all(greeting(config, app).as_bytes());
     }
@@ -73,6 +76,5 @@ pub fn fail(log: LogConfig, reason: &dyn Display) -> ExitCode {
 
 /// Says a line beside what a command prints.
 pub(crate) fn say(line: impl Display) {
-    // With standard error closed there is nobody left to tell.
-    let _ = writeln!(std::io::stderr().lock(), "orlop: {line}");
+    log::write(&format!("orlop: {line}\n"));
 }

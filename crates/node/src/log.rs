@@ -1,12 +1,16 @@
 //! Log records go to standard error: lines to read, or JSON.
 
+mod backlog;
 mod repeats;
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tracing::Level;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::{FilterExt, Targets};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
@@ -15,10 +19,16 @@ use base::TRACE;
 
 use crate::config::{LogConfig, LogFormat};
 use crate::traces::Traces;
+use backlog::Backlog;
 use repeats::Repeats;
 
 /// Libraries that write several records for each request below this level: with `debug` one wants to read ours.
 const QUIET: [&str; 4] = ["h2", "hyper", "hyper_util", "tower"];
+/// For how long a process that ends waits until its log is written.
+const LOG_FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Of the process, once it logs.
+static BACKLOG: OnceLock<Option<Arc<Backlog>>> = OnceLock::new();
 
 /// Starts logging, and traces if there are any. Only the first call of a process has an effect.
 pub fn start(config: LogConfig, traces: Option<&Traces>) {
@@ -37,7 +47,11 @@ pub fn start(config: LogConfig, traces: Option<&Traces>) {
     };
     // Spans of traces would otherwise be made for logs too, of every request.
     let targets = targets.with_target(TRACE, LevelFilter::OFF);
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let writer = match BACKLOG.get_or_init(|| Backlog::start(std::io::stderr())) {
+        Some(backlog) => BoxMakeWriter::new(backlog.clone()),
+        None => BoxMakeWriter::new(std::io::stderr),
+    };
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let lines: Box<dyn Layer<Registry> + Send + Sync> = match config.format {
         LogFormat::Human => lines.with_ansi(in_colour()).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
@@ -49,6 +63,22 @@ pub fn start(config: LogConfig, traces: Option<&Traces>) {
     let _ = match traces {
         None => registry.try_init(),
         Some(traces) => registry.with(traces.layer()).try_init(),
+    };
+}
+
+/// Waits until what was logged is written, for a second at most: a thread of its own does that.
+pub fn flush() {
+    if let Some(Some(backlog)) = BACKLOG.get() {
+        backlog.flush_within(LOG_FLUSH_TIME_MAX);
+    }
+}
+
+/// Writes a text to standard error, behind the records before it if the process logs.
+pub(crate) fn write(text: &str) {
+    // With standard error closed there is nobody left to tell.
+    let _ = match BACKLOG.get() {
+        Some(Some(backlog)) => (&**backlog).write_all(text.as_bytes()),
+        _ => std::io::stderr().write_all(text.as_bytes()),
     };
 }
 

@@ -10,7 +10,7 @@
 #![allow(dead_code, reason = "each test program uses its part of it")]
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, ChildStderr, ChildStdout, Command, Output, Stdio};
+use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ pub struct Program {
 /// A program that logs nothing for so long, while a test waits for that or for its end, is not going to.
 const SILENCE_DEADLINE: Duration = Duration::from_secs(900);
 
-/// What a program has logged. It is read all the time: a program that nobody listens to stands still at some point.
+/// What a program has logged. It is read all the time: a program that nobody listens to leaves records out at some point.
 struct Log {
     lines: mpsc::Receiver<String>,
     /// What was taken from the lines.
@@ -77,7 +77,7 @@ struct Log {
 }
 
 impl Log {
-    fn of(stderr: ChildStderr) -> Log {
+    fn of(stderr: impl Read + Send + 'static) -> Log {
         let (sender, lines) = mpsc::channel();
         // Ends with the program.
         std::thread::spawn(move || {
@@ -114,9 +114,14 @@ impl Log {
 impl Program {
     /// Starts the program.
     pub fn start(arguments: &[&str]) -> Program {
-        let mut child = command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        Program::start_logging_to(Stdio::piped(), arguments)
+    }
+
+    /// Starts the program with this as its standard error.
+    pub fn start_logging_to(stderr: impl Into<Stdio>, arguments: &[&str]) -> Program {
+        let mut child = command(arguments).stdout(Stdio::piped()).stderr(stderr).spawn().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
-        let log = Log::of(child.stderr.take().unwrap());
+        let log = child.stderr.take().map_or_else(|| Log::of(std::io::empty()), Log::of);
         Program { child, stdout, log }
     }
 
