@@ -135,6 +135,7 @@ fn written(config: &Config) -> Vec<OsString> {
         ("set-aside-stragglers", format!("{:?}", config.set_aside).to_lowercase()),
         ("partition-split-writes", config.split_above.writes_per_sec.to_string()),
         ("partition-split-keys", config.split_above.keys.to_string()),
+        ("group-commit-above", config.group_commit_above.map_or(0, u32::from).to_string()),
         ("history-bytes", config.history_bytes_max.map(|bytes| bytes.to_string()).unwrap_or_default()),
         ("cache-bytes", config.cache_bytes_max.to_string()),
         ("scrub-bytes-per-second", config.scrub_bytes_per_sec.to_string()),

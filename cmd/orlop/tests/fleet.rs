@@ -11,9 +11,12 @@ mod cluster;
 mod members;
 mod program;
 mod proxy;
+mod writers;
 
 #[path = "fleet/behind.rs"]
 mod behind;
+#[path = "fleet/groups.rs"]
+mod groups;
 #[path = "fleet/identity.rs"]
 mod identity;
 #[path = "fleet/renewals.rs"]

@@ -13,7 +13,9 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::config::{Config, ConfigError};
 use crate::gc::{Collected, interval};
-use crate::limits::{BACKGROUND_RECORDS, TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX};
+use crate::limits::{
+    BACKGROUND_RECORDS, BULK_BATCH_BYTES_MIN, TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX,
+};
 use crate::pd::Pd;
 use crate::shared::{Shared, age, earlier, numbered};
 use crate::snapshot::TikvSnapshot;
@@ -205,6 +207,7 @@ impl Engine for TikvEngine {
             key_bytes_max: TIKV_RECORD_KEY_BYTES_MAX,
             batch_bytes_max: TIKV_BATCH_BYTES_MAX,
             background_records: BACKGROUND_RECORDS,
+            small_batch_bytes_max: BULK_BATCH_BYTES_MIN - 1,
         }
     }
 

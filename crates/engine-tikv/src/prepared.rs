@@ -21,7 +21,7 @@ impl<T> Prepared<T> {
     /// Instead of the one before for this key.
     pub(crate) fn put(&self, primary: Bytes, now: Duration, start: T) {
         let mut all = self.0.lock();
-        // Of batches that never came, for the most part. The others ask again.
+        // Of batches that never came or have shared the commit of another, for the most part. The others ask again.
         if all.len() >= PREPARED_MAX {
             all.clear();
         }

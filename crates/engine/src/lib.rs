@@ -211,12 +211,18 @@ pub struct Limits {
     pub batch_bytes_max: usize,
     /// Records in a batch that is in no hurry. A larger one holds up the batches beside it.
     pub background_records: usize,
+    /// Bytes of keys and values in a batch that is small. A larger one may wait behind the largest.
+    pub small_batch_bytes_max: usize,
 }
 
 impl Limits {
     /// Of an engine that has none that anybody meets.
-    pub const NONE: Limits =
-        Limits { key_bytes_max: usize::MAX, batch_bytes_max: usize::MAX, background_records: usize::MAX };
+    pub const NONE: Limits = Limits {
+        key_bytes_max: usize::MAX,
+        batch_bytes_max: usize::MAX,
+        background_records: usize::MAX,
+        small_batch_bytes_max: usize::MAX,
+    };
 }
 
 /// What an engine occupies, in bytes.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::{Clock, Random, Shutdown, Supervisor, SystemClock, SystemRandom, TaskKind};
 use engine::{Engine, Limits};
-use partition::{BatchLimits, Candidate, LeaderLease, OpenFailure, Presence, Settings, Store};
+use partition::{BatchLimits, Candidate, GroupLimits, LeaderLease, OpenFailure, Presence, Settings, Store};
 use prometheus_client::registry::Registry;
 use server::tls::{TlsConnector, TlsError};
 use server::{Departure, Fleet, Metrics, PermissionsError, Server, Serves, Tracing, while_waiting};
@@ -35,6 +35,8 @@ const TIKV_TXN_KEY_BYTES_MAX: usize = 6 << 20;
 const TIKV_KEYS_NAMED_MAX: usize = 1_000_000;
 /// Any one value fits. A batch of a hundred would not be committed in the time of a try, and its revision holds all others up meanwhile.
 const TIKV_KEPT_BYTES_MAX: usize = 8 << 20;
+/// Commits that a busy server begins without waiting for others to share them. Fewer saved no more CPU (ADR 0057).
+const TIKV_UNSHARED_COMMITS_MAX: usize = 4;
 
 /// What a server that comes back keeps of the ones before it in the same process.
 #[derive(Clone, Default)]
@@ -380,6 +382,12 @@ async fn open_store(
                 kept_bytes_max: TIKV_KEPT_BYTES_MAX,
                 bytes_max: engine.limits().batch_bytes_max,
                 spans_partitions: false,
+                groups: config.group_commit_above.map(|above_per_sec| GroupLimits {
+                    above_per_sec,
+                    commits_at_once: TIKV_UNSHARED_COMMITS_MAX,
+                    // A group is to wait behind nothing that its batches would not.
+                    bytes_max: engine.limits().small_batch_bytes_max,
+                }),
             },
             EngineKind::Embedded | EngineKind::Memory => {
                 BatchLimits { spans_partitions: true, ..BatchLimits::default() }

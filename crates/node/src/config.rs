@@ -19,6 +19,7 @@ mod tls;
 mod url;
 mod values;
 
+use std::num::NonZeroU32;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -64,6 +65,8 @@ pub struct Config {
     pub spreads_partitions: bool,
     /// When the leader splits partitions by itself.
     pub split_above: SplitAbove,
+    /// Above how many batches a second those of a server's partitions share commits; none for never.
+    pub group_commit_above: Option<NonZeroU32>,
     /// What becomes of servers that straggle.
     pub set_aside: SetAside,
     /// Where to listen; at least one.

@@ -11,6 +11,8 @@ use layout::{Damaged, KeySpace};
 use model::Revision;
 use tracing::warn;
 
+use crate::group_commit::{GroupCommit, Verdict};
+use crate::open::World;
 use crate::records::reclaimed_in;
 
 /// A batch that the engine certainly did not take is offered again this often before its clients hear of it:
@@ -46,6 +48,7 @@ pub(crate) enum AppendError {
 
 pub(crate) struct LogWriter {
     engine: Arc<dyn Engine>,
+    groups: Option<Arc<GroupCommit>>,
     clock: Arc<dyn Clock>,
     space: KeySpace,
     partition: PartitionId,
@@ -84,14 +87,26 @@ enum Occupant {
 
 impl LogWriter {
     pub(crate) fn new(
-        engine: Arc<dyn Engine>,
-        clock: Arc<dyn Clock>,
+        world: &World,
+        groups: Option<Arc<GroupCommit>>,
         space: KeySpace,
         pen: Pen,
     ) -> LogWriter {
         let Pen { partition, epoch, owner, last, revision } = pen;
-        let next = last.next();
-        LogWriter { engine, clock, space, partition, epoch, owner, next, revision, batches: 0, unknown: None }
+        let (engine, clock, next) = (world.engine.clone(), world.clock.clone(), last.next());
+        LogWriter {
+            engine,
+            groups,
+            clock,
+            space,
+            partition,
+            epoch,
+            owner,
+            next,
+            revision,
+            batches: 0,
+            unknown: None,
+        }
     }
 
     /// Fails once an append has ended as [`AppendError::Unknown`]: the state in memory may lack that batch. Its sequencer has ended, but
@@ -136,12 +151,13 @@ impl LogWriter {
     }
 
     /// Offers a batch to the engine until its outcome is certain. `slots` are the records that it inserts, this log's
-    /// first.
+    /// first. With `groups` it may share a commit.
     async fn offer(
         &mut self,
         slots: &[(Bytes, Bytes)],
         batch: u64,
         records: impl Fn() -> Batch,
+        mut groups: Option<Arc<GroupCommit>>,
     ) -> Result<(), AppendError> {
         // Made anew for each offer: a second one is rare, and a copy at hand would cost every batch.
         let offer = || with_slots(records(), slots);
@@ -151,7 +167,15 @@ impl LogWriter {
             let deadline = offered.time_max.map(|time_max| begun + time_max);
             offered.time_max = deadline.map(|deadline| deadline.saturating_sub(self.now()));
             let (bytes, is_impatient) = (offered.bytes(), offered.is_impatient);
-            match self.engine.commit(offered).await {
+            // Only the first offer: what is refused is not to take others with it again.
+            let outcome = match groups.take() {
+                None => self.engine.commit(offered).await,
+                Some(groups) => match groups.commit(offered).await {
+                    Verdict::Outcome(outcome) => outcome,
+                    Verdict::GroupRefused => continue,
+                },
+            };
+            match outcome {
                 Ok(()) => return Ok(()),
                 Err(CommitError::NoSpace(reason)) => return Err(AppendError::NoSpace(reason)),
                 Err(CommitError::Closed(reason)) => return Err(AppendError::Closed(reason)),
@@ -330,6 +354,8 @@ pub(crate) async fn append_to_all(
     revision: Revision,
     records: impl Fn() -> Batch,
 ) -> Result<(), AppendError> {
+    // Heartbeats and splits wait for nobody, and nobody with revisions is to wait for them.
+    let is_of_clients = bodies.iter().all(|body| matches!(body, Body::Changes(_)));
     let (mut slots, mut batches) = (Vec::with_capacity(logs.len()), Vec::with_capacity(logs.len()));
     for (log, body) in logs.iter_mut().zip(bodies) {
         log.check_known().map_err(AppendError::Closed)?;
@@ -338,7 +364,10 @@ pub(crate) async fn append_to_all(
         batches.push(batch);
     }
     let committed = match logs.first_mut().zip(batches.first()) {
-        Some((first, &batch)) => first.offer(&slots, batch, records).await,
+        Some((first, &batch)) => {
+            let groups = first.groups.clone().filter(|_| is_of_clients);
+            first.offer(&slots, batch, records, groups).await
+        }
         // Only a slot proves anything. A leader has the log of each partition that it has made, before that is known.
         None => Err(AppendError::Deposed("another process has split the partitions".to_owned())),
     };

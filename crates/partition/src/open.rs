@@ -25,6 +25,7 @@ use tracing::warn;
 use crate::assignment::{FromOwner, ToOwner};
 use crate::assignments::Assignments;
 use crate::error::ReadFailure;
+use crate::group_commit::{GroupCommit, GroupLimits};
 use crate::lag::{self, Unshown};
 use crate::leadership::{LeaderLease, Leadership, NotConfirmed};
 use crate::ownership::Ownership;
@@ -99,6 +100,8 @@ pub struct BatchLimits {
     /// Transactions of different partitions share one as well, and are carried out one after the other. For an engine that has one
     /// writer anyway; not where other processes own partitions, which would be fetched from them.
     pub spans_partitions: bool,
+    /// When those of different partitions share a commit, though each was evaluated by itself. For an engine whose commits are dear.
+    pub groups: Option<GroupLimits>,
 }
 
 impl Default for BatchLimits {
@@ -112,6 +115,7 @@ impl Default for BatchLimits {
             kept_bytes_max: usize::MAX,
             bytes_max: BATCH_BYTES_MAX,
             spans_partitions: false,
+            groups: None,
         }
     }
 }
@@ -394,6 +398,7 @@ impl Store {
 pub(crate) struct Opening {
     pub(crate) world: World,
     settings: Settings,
+    groups: Option<Arc<GroupCommit>>,
     leadership: Leadership,
     role: Arc<Role>,
     owner: Incarnation,
@@ -406,7 +411,9 @@ impl Opening {
         let leadership = Leadership::new(world.engine.clone(), settings.space.clone(), settings.leader_lease);
         // A started process owns nothing, and is another one than the one before it.
         let owner = Incarnation(world.random.next_u128());
+        let groups = |limits| Arc::new(GroupCommit::new(world.engine.clone(), world.clock.clone(), limits));
         Opening {
+            groups: settings.batch.groups.map(groups),
             world,
             settings,
             leadership,

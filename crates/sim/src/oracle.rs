@@ -18,6 +18,7 @@ use model::{Change, ChangeKind, KeyMeta, LeaseId};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::history::{Happened, History, KeyValue};
+use crate::plan::Plan;
 use crate::world::World;
 
 /// See the module.
@@ -58,6 +59,10 @@ pub(crate) struct Known {
     system_written: Duration,
     /// How many batches were written by owners beside the leader.
     pub(crate) owned: u64,
+    /// Whether batches of partitions may share a commit.
+    has_groups: bool,
+    /// How often they have.
+    pub(crate) groups: u64,
 }
 
 #[derive(Default)]
@@ -81,8 +86,9 @@ struct Sorted<'a> {
 }
 
 impl Oracle {
-    pub(crate) fn new(world: World, space: KeySpace, leader_lease: Option<Duration>) -> Arc<Oracle> {
-        let known = Known { leader_lease, ..Known::default() };
+    pub(crate) fn new(world: World, space: KeySpace, plan: &Plan) -> Arc<Oracle> {
+        let leader_lease = plan.leader_lease.map(|lease| lease.length);
+        let known = Known { leader_lease, has_groups: plan.commits_at_once.is_some(), ..Known::default() };
         Arc::new(Oracle { world, space, known: Mutex::new(known) })
     }
 
@@ -213,6 +219,9 @@ impl Known {
         if batch.slots.is_empty() && (!batch.index.is_empty() || !batch.objects.is_empty()) {
             return Err("records are written without a slot".to_owned());
         }
+        let of_clients = batch.slots.iter().filter(|(.., record)| matches!(record.body, Body::Changes(_)));
+        let revisions = BTreeSet::from_iter(of_clients.map(|(.., record)| record.revision));
+        self.groups += u64::from(revisions.len() > 1);
         for (partition, slot, record) in &batch.slots {
             if self.is_stray(*partition, *slot, record) && batch.index.is_empty() && batch.objects.is_empty()
             {
@@ -338,12 +347,13 @@ impl Known {
             }
             self.history.insert(revision, events);
         }
-        // Of a batch over several partitions, each slot has the batch's revision.
-        let of_batch = batch.slots.iter().filter_map(|(_, _, record)| match &record.body {
-            Body::Changes(changes) => changes.last().map(|change| change.revision.get()),
+        // Of a batch over several partitions, each slot has the batch's revision. By that the batches of a group are told apart.
+        let last_changes = batch.slots.iter().filter_map(|(_, _, other)| match &other.body {
+            Body::Changes(changes) => Some((other.revision, changes.last()?.revision)),
             _ => None,
         });
-        if of_batch.max().is_some_and(|newest| record.revision.get() != newest) {
+        let of_batch = last_changes.clone().filter(|(of, _)| !self.has_groups || *of == record.revision);
+        if last_changes.count() > 0 && of_batch.map(|(_, last)| last).max() != Some(record.revision) {
             return Err(format!("the slot of revision {last} says {}", record.revision));
         }
         let newest = self.history.newest();

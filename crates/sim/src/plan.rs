@@ -39,6 +39,8 @@ pub(crate) struct Plan {
     pub(crate) sleepy: bool,
     /// Whether the machines' clocks are off, run fast or slow, jump, and stand still with their machine.
     pub(crate) wrong_clocks: bool,
+    /// How many commits a process begins at once, where further batches share one, as on TiKV.
+    pub(crate) commits_at_once: Option<usize>,
     /// How many machines run a process.
     pub(crate) machines: usize,
     /// How they agree on which of them owns the store, unless there is one alone, as with the embedded engine.
@@ -93,6 +95,7 @@ impl Plan {
                 .then(|| Duration::from_millis(*world.pick(&[20, 300, 3_000, 20_000]))),
             sleepy: leased && world.chance(500),
             wrong_clocks: false,
+            commits_at_once: None,
             machines,
             leader_lease: leased.then(|| LeaderLease { length: Duration::from_millis(lease_millis) }),
             partitions: PartitionMap::split_at(&splits).unwrap_or_default(),

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::future::Future;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use layout::KeySpace;
 use layout::log::Incarnation;
 use model::Txn;
 use parking_lot::Mutex;
-use partition::{Presence, Settings, Store};
+use partition::{GroupLimits, Presence, Settings, Store};
 use prometheus_client::registry::Registry;
 use server::{Leases, Metrics, PartitionHistory, hub_of};
 use tokio::sync::watch;
@@ -104,6 +105,13 @@ impl Host {
         };
         // As with the embedded engine, in every second run of a process that is alone.
         settings.batch.spans_partitions = plan.leader_lease.is_none() && plan.keys.len().is_multiple_of(2);
+        // Whenever they can, and full with a few.
+        let groups = |commits_at_once| GroupLimits {
+            above_per_sec: NonZeroU32::MIN,
+            commits_at_once,
+            bytes_max: 2 << 10,
+        };
+        settings.batch.groups = plan.commits_at_once.map(groups);
         if let Some(history_bytes_max) = plan.memory_bytes {
             // The cache holds all or nothing: what it would throw out goes by the machine's clock.
             settings = Settings { history_bytes_max, cache_bytes_max: 0, ..settings };

@@ -12,13 +12,14 @@ const ONE_OF: u64 = 100;
 type Tells = fn(&Report) -> bool;
 
 /// What the simulation is there for.
-const KINDS: [(&str, Tells); 5] = [
+const KINDS: [(&str, Tells); 6] = [
     ("clients write", |report| report.revision > 20),
     ("a process is killed", |report| report.kills > 0),
     // Once at the end of every run.
     ("history is compacted while clients work", |report| report.compactions > 1),
     ("there are several partitions", |report| report.partitions > 1),
     ("owners beside the leader write", |report| report.owned > 0),
+    ("batches share a commit", |report| report.groups > 0),
 ];
 
 /// How many runs have reached what.
@@ -52,8 +53,15 @@ mod tests {
     use super::*;
 
     fn missed(runs: u64, busy: u64) -> Vec<String> {
-        let full =
-            Report { revision: 50, kills: 9, compactions: 4, partitions: 3, owned: 7, ..Report::default() };
+        let full = Report {
+            revision: 50,
+            kills: 9,
+            compactions: 4,
+            partitions: 3,
+            owned: 7,
+            groups: 2,
+            ..Report::default()
+        };
         let mut reached = Reached::default();
         for run in 0..runs {
             // All but kills.

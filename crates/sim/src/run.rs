@@ -52,6 +52,8 @@ pub struct Report {
     pub compactions: u64,
     /// How many batches were written by owners beside the leader.
     pub owned: u64,
+    /// How many commits were shared by several batches.
+    pub groups: u64,
     /// How many partitions there were in the end.
     pub partitions: usize,
     /// What was wrong, if anything was.
@@ -76,11 +78,14 @@ pub fn run(seed: u64, options: Options) -> Report {
     // Not drawn, so that all other seeds have right clocks and nothing else that is different. With an engine of its own a
     // process shares no time with anybody.
     plan.wrong_clocks = plan.leader_lease.is_some() && seed % WRONG_CLOCKS_EVERY == WRONG_CLOCKS_EVERY - 1;
+    // Nor this. With none every batch waits for others.
+    let commits_at_once = [None, Some(0), None, Some(1)][(seed / WRONG_CLOCKS_EVERY % 4) as usize];
+    plan.commits_at_once = commits_at_once.filter(|_| plan.leader_lease.is_some());
     let plan = Arc::new(plan);
     world.tell(|| format!("{plan:?}"));
     // Cannot fail: the prefix is printable.
     let space = KeySpace::new("sim/").unwrap_or_else(|_| unreachable!("a printable prefix"));
-    let oracle = Oracle::new(world.clone(), space.clone(), plan.leader_lease.map(|lease| lease.length));
+    let oracle = Oracle::new(world.clone(), space.clone(), &plan);
     let disk = Disk::new(world.clone(), plan.weather, oracle.clone());
     let host = Host::new(world.clone(), disk.clone(), space.clone(), &plan);
     host.start();
@@ -104,6 +109,7 @@ pub fn run(seed: u64, options: Options) -> Report {
         kills: host.kills(),
         compactions: known.compactions,
         owned: known.owned,
+        groups: known.groups,
         partitions: known.map.count(),
         violation: outcome.and_then(|checked| checked).err(),
         words: world.words(),

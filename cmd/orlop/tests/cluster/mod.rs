@@ -125,13 +125,18 @@ impl Cluster {
 
     /// Has a region of its own for the logs of all partitions with keys, and for the keys. Returns its number.
     pub fn region_of_keys(&self) -> String {
-        self.split_at(&[2, 0, 0, 0, 1])
+        self.region_from_log(1)
+    }
+
+    /// Has a region begin with the log of a partition. Returns its number.
+    pub fn region_from_log(&self, partition: u8) -> String {
+        self.split_at(&[2, 0, 0, 0, partition])
     }
 
     /// Has a region of its own for the log of the first partition with keys. Returns its number.
     pub fn region_of_first_log(&self) -> String {
         self.region_of_keys();
-        self.split_at(&[2, 0, 0, 0, 2]);
+        self.region_from_log(2);
         self.region_of_keys()
     }
 

@@ -219,6 +219,7 @@ fn unset() -> Config {
         partitions: None,
         spreads_partitions: true,
         split_above: SplitAbove { writes_per_sec: 0, keys: 0 },
+        group_commit_above: None,
         set_aside: SetAside::None,
         listen_client_urls: Vec::new(),
         listen_metrics_urls: Vec::new(),

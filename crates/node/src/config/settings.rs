@@ -1,3 +1,4 @@
+use std::num::NonZeroU32;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -573,6 +574,19 @@ pub(crate) static SETTINGS: &[Setting] = &[
                  this spreads only what is written to them later.",
         set: |config, value| {
             values::number(value, 0..=SPLIT_ABOVE_MAX).map(|keys| config.split_above.keys = keys)
+        },
+    },
+    Setting {
+        name: "group-commit-above",
+        value: "COUNT",
+        default: "1000",
+        family: Family::Own,
+        summary: "Let partitions share commits above so many batches a second; 0 is never",
+        detail: "Only used with `--engine tikv`, by a server that writes more than four partitions at a time. A batch then \
+                 waits up to 2 ms for others, and they are one transaction of TiKV: less work for both. A region that \
+                 is slow holds up all partitions of that commit, and then none is shared for 10 s.",
+        set: |config, value| {
+            values::number(value, 0..=u32::MAX).map(|rate| config.group_commit_above = NonZeroU32::new(rate))
         },
     },
     Setting {

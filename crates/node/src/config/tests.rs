@@ -188,6 +188,7 @@ fn every_setting_can_be_given_in_all_three_ways() {
         ("partition-owners", "leader"),
         ("partition-split-writes", "4"),
         ("partition-split-keys", "5"),
+        ("group-commit-above", "6"),
         ("set-aside-stragglers", "followers"),
         ("history-bytes", "1"),
         ("cache-bytes", "2"),

@@ -16,7 +16,7 @@ use tracing::info;
 use super::loading::{Inherited, Loaded};
 use super::settling::OBJECTS_TIME_MAX;
 use super::takeover::{Lead, Taken};
-use super::{OpenFailure, Opening, Settings, Store, World};
+use super::{OpenFailure, Opening, Settings, Store};
 use crate::assignments::Assignments;
 use crate::commands::Commands;
 use crate::complaints::Complaints;
@@ -162,8 +162,7 @@ impl Opening {
             last: taken.slot,
             revision: taken.record.revision,
         };
-        let World { engine, clock, .. } = &self.world;
-        LogWriter::new(engine.clone(), clock.clone(), self.settings.space.clone(), pen)
+        LogWriter::new(&self.world, self.groups.clone(), self.settings.space.clone(), pen)
     }
 }
 

@@ -30,7 +30,7 @@ impl Opening {
     }
 
     /// As [`Opening::settle`], in the log of one partition from a slot on that is `known`: what the rest of a batch looks like depends on
-    /// its slot alone.
+    /// its slot alone. Batches of other partitions that share its commit are ended with it, and offered again.
     pub(crate) async fn settle_log(&self, partition: PartitionId, known: Slot) -> Result<(), ReadFailure> {
         self.settle([self.settings.space.log_span(partition, known)]).await
     }

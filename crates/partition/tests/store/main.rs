@@ -7,6 +7,7 @@ mod common;
 mod compaction;
 mod dear;
 mod faults;
+mod groups;
 mod histories;
 mod import;
 mod leases;
