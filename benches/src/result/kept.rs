@@ -341,6 +341,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("volume", kept("volume").for_volume()),
         ("below", run.below()),
         ("every", kept("every").of_every_store()),
+        ("further", kept("further").of_every_store()),
         ("expiry", kept("expiry").of_every_store()),
     ];
     let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench prints it: medians, with the least and the most.\n";
