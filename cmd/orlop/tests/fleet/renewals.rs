@@ -17,10 +17,11 @@ async fn renew_once(channel: &Channel) -> LeaseKeepAliveResponse {
     loop {
         match Renewals::open(channel).await.renew(7).await {
             Ok(renewed) => return renewed,
-            Err(refused) => assert_eq!(
-                (refused.code(), refused.message()),
-                (Code::Unavailable, "this server reaches no leader: ask another one")
-            ),
+            Err(refused) => {
+                let is_ours = refused.message() == "this server reaches no leader: ask another one"
+                    || refused.message().starts_with("the leader has not confirmed the renewal (");
+                assert!(refused.code() == Code::Unavailable && is_ours, "{refused}");
+            }
         }
         pause().await;
     }
@@ -110,4 +111,25 @@ async fn keep_alives_that_wait_go_to_the_leader_together_and_are_answered_in_the
     assert_eq!(ttls, Vec::from_iter((0..5000).map(|id| (id, if id == 7 { 600 } else { 0 }))));
     let calls = other.metric(FORWARDED).unwrap();
     assert!((5000 / 256..500).contains(&calls), "{calls}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_is_refused_by_the_leader_is_told_why_and_not_that_there_is_none() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_values();
+    let [leader, other] = members_with(&cluster, ["a", "b"], &[PATIENT]).await;
+    let channel = leader.connect().await;
+    grant(&channel, 7).await;
+    let attached = PutRequest { key: "k".into(), lease: 7, ..PutRequest::default() };
+    KvClient::new(channel.clone()).put(attached).await.unwrap();
+    cluster.take_down(&region);
+    LeaseClient::new(channel).lease_revoke(LeaseRevokeRequest { id: 7 }).await.unwrap_err();
+    let refused = Renewals::open(&other.connect().await).await.renew(7).await.unwrap_err();
+    assert_eq!(
+        (refused.code(), refused.message()),
+        (
+            Code::Unavailable,
+            "the leader has not confirmed the renewal (etcdserver: request timed out): ask again"
+        )
+    );
 }

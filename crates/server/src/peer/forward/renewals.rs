@@ -43,6 +43,7 @@ impl Sender<'_> {
         let _counted = self.peers.backlog.count(body.len());
         let (late, mut waits_until, mut tried) =
             (begun + self.request_timeout, begun + RENEWAL_WAIT_MAX, None);
+        let mut refusal = None;
         while self.clock.now() < late
             && let Some(route) = before(self.clock, waits_until, standing.route(tried)).await
         {
@@ -53,7 +54,7 @@ impl Sender<'_> {
             };
             // One that is new may be about to lead, however long the one before has taken.
             if tried.replace(connection.id) != Some(connection.id) {
-                waits_until = self.clock.now() + RENEWAL_WAIT_MAX;
+                (waits_until, refusal) = (self.clock.now() + RENEWAL_WAIT_MAX, None);
             }
             let sent = tokio::select! {
                 biased;
@@ -66,12 +67,18 @@ impl Sender<'_> {
             let Ok(response) = sent else { continue };
             match renewed_in(response, leases).await {
                 Err(status) if status.code() == Code::Unavailable => {
-                    debug!(%status, "the leader has renewed nothing")
+                    debug!(%status, "the leader has renewed nothing");
+                    refusal = Some(status);
                 }
                 renewed => return renewed.map(Some),
             }
         }
-        Err(Status::unavailable("this server reaches no leader: ask another one"))
+        Err(Status::unavailable(match refusal {
+            Some(status) => {
+                format!("the leader has not confirmed the renewal ({}): ask again", status.message())
+            }
+            None => "this server reaches no leader: ask another one".to_owned(),
+        }))
     }
 }
 
