@@ -6,19 +6,16 @@ use std::task::Poll;
 use std::time::Duration;
 
 use base::Clock;
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use model::{KeyRange, Revision};
+use model::Revision;
 use prost::Message;
-use proto::etcdserverpb::watch_create_request::FilterType;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use proto::etcdserverpb::WatchRequest;
 use proto::spliced::WatchResponse;
 use tokio::sync::watch as watch_channel;
 use tonic::{Status, Streaming};
 use tracing::{debug, warn};
-use watch::{Filter, HistoryError, Request, Session, Update, WatchId};
+use watch::{HistoryError, Session, Update, WatchId};
 
 use crate::backend::Backend;
 use crate::clients::{Caller, ROOM_AGAIN_AFTER, Watcher};
@@ -26,6 +23,7 @@ use crate::convert::to_proto;
 use crate::error::EtcdError;
 use crate::peer::Leaderless;
 use crate::watch::permits::Permits;
+use crate::watch::requests::{Asked, Create, Requests};
 
 /// Why a range may not be watched, as etcd says it there.
 const NOT_PERMITTED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
@@ -56,14 +54,14 @@ pub(super) struct Driver {
     behind: usize,
 }
 
-type Requests = Box<Streaming<WatchRequest>>;
+type Inbound = Box<Requests<Streaming<WatchRequest>>>;
 
 /// What a stream waits for beside events.
 enum Wake {
     /// It has to end.
     End(Status),
     /// The client asks for something; what it asks next is read when that is done.
-    Request(WatchRequest, Requests),
+    Request(Asked, Inbound),
     /// The client has closed its side, and may go on listening.
     NoMoreRequests,
     /// Watchers that were told nothing are to be told how far they are.
@@ -84,7 +82,7 @@ impl Driver {
             stopping.begun().await;
             Wake::End(EtcdError::Stopped.into())
         };
-        let request = next_request(backend.clone(), Box::new(requests));
+        let request = next_request(backend.clone(), Box::new(Requests::new(requests)));
         Driver {
             waits: FuturesUnordered::from_iter([stopped.boxed(), request.boxed(), next_tick(&backend)]),
             backend,
@@ -147,26 +145,22 @@ impl Driver {
         Some(Err(status))
     }
 
-    fn handle(&mut self, request: WatchRequest) {
-        match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(create),
-            Some(RequestUnion::CancelRequest(cancel)) => {
-                let id = WatchId(cancel.watch_id);
+    fn handle(&mut self, request: Asked) {
+        match request {
+            Asked::Create(create) => self.create(create),
+            Asked::Cancel(id) => {
                 if self.session.cancel(id) {
                     self.forget(id);
                     let response = self.response(self.session.revision(), id.0);
                     self.outbound.push_back(WatchResponse { canceled: true, ..response });
                 }
             }
-            Some(RequestUnion::ProgressRequest(_)) => self.session.request_progress(),
-            None => {}
+            Asked::Progress => self.session.request_progress(),
+            Asked::Nothing => {}
         }
     }
 
-    fn create(&mut self, create: WatchCreateRequest) {
-        let (start_revision, fragment) = (create.start_revision, create.fragment);
-        let range_bytes = create.key.len() + create.range_end.len();
-        let request = request_of(create);
+    fn create(&mut self, Create { request, start_revision, fragment, range_bytes }: Create) {
         if self.permits.ask(&request.range).is_err() {
             return self.refuse(NOT_PERMITTED.to_owned());
         }
@@ -284,24 +278,13 @@ async fn with_room<T>(next: impl Future<Output = T>, caller: Option<&Caller>, cl
 }
 
 /// What the client asks next, once that can be done. Events do not wait for it.
-async fn next_request(backend: Arc<Backend>, mut requests: Requests) -> Wake {
-    let request = match requests.message().await {
-        Ok(Some(request)) => request,
-        Ok(None) => return Wake::NoMoreRequests,
-        Err(status) => {
-            debug!(error = %status, "a watch stream broke");
-            return Wake::End(status);
-        }
-    };
-    // Who watches from now on is told when that is: not below anything that was acknowledged before. In a box: else each idle stream
-    // would take room for it.
-    if let Some(RequestUnion::CreateRequest(WatchCreateRequest { start_revision: 0, .. })) =
-        request.request_union
-        && let Err(status) = Box::pin(confirm(&backend)).await
-    {
-        return Wake::End(status);
+async fn next_request(backend: Arc<Backend>, mut requests: Inbound) -> Wake {
+    // In a box: else each idle stream would take room for it.
+    match requests.next(|| confirm(&backend).boxed()).await {
+        Ok(Some(request)) => Wake::Request(request, requests),
+        Ok(None) => Wake::NoMoreRequests,
+        Err(status) => Wake::End(status),
     }
-    Wake::Request(request, requests)
 }
 
 /// Completes when it is certain what is the newest. Clients do not make a watch again that is refused, so it is tried for as long as
@@ -348,25 +331,6 @@ fn broken(error: &HistoryError) -> Status {
         HistoryError::Corrupt(_) => EtcdError::Corrupt.into(),
         // Clients resume where they were after this text; "no leader" would make them give up.
         HistoryError::Compacted(_) | HistoryError::Unavailable(_) => EtcdError::Timeout.into(),
-    }
-}
-
-fn request_of(create: WatchCreateRequest) -> Request {
-    let filter = Filter {
-        no_put: create.filters.contains(&FilterType::Noput.into()),
-        no_delete: create.filters.contains(&FilterType::Nodelete.into()),
-    };
-    // An empty key is the smallest that there is. Copied, because a part of a message keeps all of it in memory.
-    let key = if create.key.is_empty() { &[0] } else { create.key.as_ref() };
-    let (key, range_end) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(&create.range_end));
-    let range = KeyRange::from_wire(key, range_end).unwrap_or_else(|_| KeyRange::all());
-    Request {
-        range,
-        start: (create.start_revision > 0).then(|| Revision::new(create.start_revision)),
-        id: (create.watch_id != 0).then_some(WatchId(create.watch_id)),
-        filter,
-        previous: create.prev_kv,
-        progress: create.progress_notify,
     }
 }
 
