@@ -122,8 +122,8 @@ async fn connect(near: TcpStream, target: String, mut network: watch::Receiver<N
     let requests = Way::default();
     let both = async {
         tokio::select! {
-            () = pass(near_in, far_out, network.clone(), &requests) => {}
-            () = pass(far_in, near_out, network.clone(), &answers) => {}
+            () = pass(near_in, far_out, (whole, network.clone()), &requests) => {}
+            () = pass(far_in, near_out, (whole, network.clone()), &answers) => {}
         }
     };
     let mut healed = network.clone();
@@ -137,7 +137,7 @@ async fn connect(near: TcpStream, target: String, mut network: watch::Receiver<N
 async fn pass(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mut network: watch::Receiver<Network>,
+    (made_in, mut network): (Network, watch::Receiver<Network>),
     bytes: &Way,
 ) {
     let mut buffer = vec![0; 64 << 10];
@@ -151,9 +151,11 @@ async fn pass(
             _ = network.wait_for(|network| *network == Network::Cut) => continue,
             read = from.read(&mut buffer) => read,
         };
+        // In this order, the other way round than `heal`: an old connection is ended only a moment after that.
+        let is_lost = bytes.vanish.load(Ordering::SeqCst) || *network.borrow() != made_in;
         match read {
             // Nothing that comes behind it arrives either.
-            Ok(1..) if bytes.vanish.load(Ordering::SeqCst) => std::future::pending().await,
+            Ok(1..) if is_lost => std::future::pending().await,
             Ok(length @ 1..) if to.write_all(&buffer[..length]).await.is_ok() => {
                 if bytes.trickle.load(Ordering::SeqCst) {
                     SystemClock.sleep(Duration::from_micros(5 * length as u64)).await;
