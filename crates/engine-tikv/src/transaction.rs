@@ -37,8 +37,8 @@ use self::routes::{Routes, Traffic};
 use self::sender::{Sender, Setback};
 use crate::error::text;
 use crate::limits::{
-    BULK_BATCH_BYTES_MIN, COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN, SAFE_AGE_MAX,
-    SECONDARIES_TIME_MAX,
+    BULK_BATCH_BYTES_MIN, COMMIT_TIME_MAX, COMMITS_BEHIND_MAX, LOCK_TIME_MAX, LOCK_TIME_MIN,
+    REQUEST_TIME_MAX, SAFE_AGE_MAX, SECONDARIES_TIME_MAX,
 };
 use crate::pd::{Located, Pd};
 use crate::shared::{age, numbered};
@@ -152,7 +152,9 @@ impl Transactions {
     }
 
     /// Whether it takes a write, which is the rollback of a transaction that has never been: `start` is nobody's timestamp. No read sees the
-    /// record of that, which goes with the old versions. The caller limits the time.
+    /// record of that, which goes with the old versions.
+    ///
+    /// It has the time of one request, as a commit's has. Sent again behind that, it would find the first one done, however slow the store.
     pub(crate) async fn probe_writing(
         &self,
         client: TransactionClient,
@@ -161,7 +163,8 @@ impl Transactions {
     ) -> Result<(), Error> {
         let rollback = BatchRollbackRequest { start_version: start.version(), ..Default::default() };
         let sender = Sender { routes: self.routes_of_reads.clone(), lane: Lane::Normal, client, start };
-        sender.probe(&rollback, &Mutation::of_key(key)).await
+        let probed = timeout(REQUEST_TIME_MAX, sender.probe(&rollback, &Mutation::of_key(key))).await;
+        probed.map_err(|_| Error::StringError(format!("no answer within {REQUEST_TIME_MAX:?}")))?
     }
 
     /// Reads and probes of a region go where PD has just said, if it knows a leader.
@@ -215,7 +218,10 @@ impl Transaction {
             biased;
             locked = self.prewrite() => locked?,
             _ = self.loses_patience(&self.mutations.all) => return Err(Error::StringError(UNAVAILABLE.to_owned())),
-            () = overdue => return Err(Error::StringError(OVERDUE.to_owned())),
+            () = overdue => {
+                self.forget_leaders_of_secondaries();
+                return Err(Error::StringError(OVERDUE.to_owned()));
+            }
         }
         let (start_version, commit_version) = (self.start().version(), self.commit_version().await?);
         let commit = CommitRequest { start_version, commit_version, ..CommitRequest::default() };
@@ -224,12 +230,19 @@ impl Transaction {
             keys.partition(|mutation| mutation.key == self.primary);
         self.is_commit_sent = true;
         let left = self.commit_primary(&commit, &primary, secondaries).await?;
+        self.unavailable.note_commit();
         if let Some(ended) = self.unlock_behind(commit, left)
             && self.mutations.is_read_next
         {
             let _ = timeout(SECONDARIES_TIME_MAX, ended).await;
         }
         Ok(())
+    }
+
+    /// What is given up before a request is late has not found out whether a leader hangs. The next batch may need the primary key's at once.
+    fn forget_leaders_of_secondaries(&self) {
+        let secondaries = self.mutations.all.iter().filter(|mutation| mutation.key != self.primary);
+        secondaries.for_each(|mutation| self.sender.routes.forget(&mutation.key));
     }
 
     /// Completes when it is impatient, and one of `keys` is in a region that is unavailable: with all of these.

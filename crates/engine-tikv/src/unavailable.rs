@@ -6,7 +6,7 @@ mod probes;
 mod recovery;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +32,7 @@ pub(crate) struct Unavailable {
     /// See [`Unavailable::suspect_more`].
     suspected: Notify,
     suspects_writes: AtomicBool,
+    commits: AtomicU64,
 }
 
 /// Who has taken long, and looks for the reason.
@@ -93,7 +94,18 @@ impl Unavailable {
             looking_in_background: Semaphore::new(1),
             suspected: Notify::new(),
             suspects_writes: AtomicBool::new(false),
+            commits: AtomicU64::new(0),
         }
+    }
+
+    /// A transaction is committed: so some regions take writes.
+    pub(crate) fn note_commit(&self) {
+        self.commits.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How many were [noted](Unavailable::note_commit).
+    fn commits(&self) -> u64 {
+        self.commits.load(Ordering::Relaxed)
     }
 
     pub(crate) fn spans(&self) -> UnavailableSpans {

@@ -1,5 +1,7 @@
 //! One region does not answer, and the others do (ADR 0054).
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use engine::{Batch, BatchClass, CommitError, Direction, Engine, KeySpan, ReadError, Write, successor};
 use futures_util::FutureExt;
@@ -244,6 +246,18 @@ async fn that_a_region_is_busy_or_full_is_an_answer() {
     }
 }
 
+/// A real store would answer a second request as soon as it is done with the first.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_that_writes_has_one_request_and_ends_no_stream_when_that_is_late() {
+    let cluster = Cluster::with_faults();
+    let (key, engine) = (cluster.key("key"), cluster.connect().await);
+    let shared = engine.shared();
+    cluster.inject("KvBatchRollback", "hang", &key, 1).await;
+    let start = shared.timestamp().await.unwrap();
+    shared.transactions.probe_writing(shared.client.now(), &key, start).await.unwrap_err();
+    assert_eq!(cluster.calls("BatchCommandsStream").await, 0);
+}
+
 async fn make_sick(cluster: &Cluster, key: &Bytes) {
     for method in ["KvPrewrite", "KvCommit", "KvBatchRollback"] {
         cluster.inject(method, "stall", key, 1_000_000).await;
@@ -312,6 +326,28 @@ async fn a_region_that_is_silent_again_has_to_answer_often_or_get_another_leader
     tokio::join!(with(false), with(true));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn so_has_the_only_region_of_a_batch_while_others_are_committed() {
+    let cluster = Cluster::with_faults();
+    let ([_, _, sick, _], engine) = (regions(&cluster).await, cluster.connect().await);
+    let (mut slots, mut probes) = ((0..).map(|number| cluster.key(&format!("a{number}"))), Vec::new());
+    for _ in 0..2 {
+        make_sick(&cluster, &sick).await;
+        let mut refusal = pin!(is_refused(&engine, impatient(&sick, &[])));
+        loop {
+            let other = engine.commit(batch_of(&slots.next().unwrap(), &[]));
+            tokio::select! {
+                is_refused = &mut refusal => break assert!(is_refused),
+                committed = other => committed.unwrap(),
+            }
+        }
+        cluster.admin("/clear").await;
+        until_only(&engine, 0).await;
+        probes.push(cluster.calls("KvBatchGet").await >= PROBATION_ANSWERS as u64 - 1);
+    }
+    assert_eq!(probes, [false, true]);
+}
+
 /// Its revisions are not shown until it is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollback_waits_for_no_region_that_is_found_meanwhile() {
@@ -339,4 +375,21 @@ async fn a_batch_whose_time_is_over_frees_its_slot_without_waiting_for_other_reg
     assert!(engine.take_unreached().contains(&successor(&sick)), "others may get there");
     assert_eq!(engine.commit(batch_of(&slot, &[])).await, Ok(()));
     assert_eq!(cluster.calls("KvCheckTxnStatus").await, 0, "no lock was left in the way");
+}
+
+/// Else each try could go to one that hangs, and leads nothing any more.
+#[tokio::test(flavor = "multi_thread")]
+async fn behind_a_batch_whose_time_is_over_pd_is_asked_who_leads() {
+    let cluster = Cluster::with_faults();
+    let ([slot, _, key, _], engine) = (regions(&cluster).await, cluster.connect().await);
+    let asks_of = async |slot, key| {
+        cluster.admin("/clear").await;
+        engine.commit(batch_of(&cluster.key(slot), &[(&cluster.key(key), "value")])).await.unwrap();
+        cluster.calls("GetRegion").await
+    };
+    asks_of("c", "o").await;
+    let mutations = Mutations::of(&batch_of(&slot, &[(&key, "value")])).unwrap();
+    let mut txn = engine.shared().begin(mutations, &slot).await.unwrap();
+    txn.commit(std::future::ready(())).await.unwrap_err();
+    assert!(asks_of("e", "q").await > 0);
 }

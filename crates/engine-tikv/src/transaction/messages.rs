@@ -183,6 +183,10 @@ pub(super) struct BatchRollbackRequest {
     pub(super) keys: Vec<Bytes>,
 }
 
+impl BatchRollbackRequest {
+    pub(super) const PATH: &str = "/tikvpb.Tikv/KvBatchRollback";
+}
+
 impl Step for BatchRollbackRequest {
     const NAME: &'static str = "rollback";
     // The prewrite before it has waited, and the next one will.
@@ -280,7 +284,7 @@ pub(super) struct Command {
     #[prost(message, optional, tag = "7")]
     pub(super) read: Option<BatchGetRequest>,
     #[prost(message, optional, tag = "8")]
-    rollback: Option<BatchRollbackRequest>,
+    pub(super) rollback: Option<BatchRollbackRequest>,
 }
 
 /// `BatchCommandsResponse`: to some of the commands, in any order.

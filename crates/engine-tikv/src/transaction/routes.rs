@@ -178,10 +178,10 @@ impl Routes {
         let mut responses = vec![None; parts.len()];
         let places = &mut responses;
         let exchange = |store: Arc<Store>| async move {
-            match store.send(requests, places).await {
-                // A probe. Reads get through, and are not to lose their connection and their routes with each.
-                Err(error) if is_late(&error) && self.traffic == Traffic::Reads && !S::IS_READ => {}
-                sent => sent?,
+            match self.traffic {
+                // Never late: reads get through, and are not to lose their connection and their routes with each. Boxed: it is rare.
+                Traffic::Reads if !S::IS_READ => Box::pin(store.probe(requests, places)).await?,
+                Traffic::Reads | Traffic::Commits => store.send(requests, places).await?,
             }
             places.iter().flatten().try_for_each(check_store).map_err(Error::RegionError)
         };

@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 use self::reads::Gathering;
-use super::messages::{Answers, Commands, GetRequest, Step};
+use super::messages::{Answers, BatchRollbackRequest, Commands, GetRequest, Step};
 use super::responses::{PlainResponse, Response};
 use crate::limits::{
     IDLE_READ_STREAMS_MAX, KEPT_ANSWER_BYTES_MAX, PART_BYTES_MAX, REQUEST_TIME_MAX, STORE_STREAMS_MAX,
@@ -83,6 +83,21 @@ impl Store {
             self.exchange(requests, responses, |_| {}).await
         };
         in_time(S::NAME, exchange).await
+    }
+
+    /// As [`Store::send`] for the rollbacks of probes, with a call for each and no limit of time. Probes are given up by the hundred, and TiKV takes it
+    /// badly when a stream ends with commands under way.
+    pub(super) async fn probe<S: Step>(
+        &self,
+        requests: Vec<S>,
+        responses: &mut [Option<Response>],
+    ) -> Result<(), Error> {
+        let rollbacks = requests.into_iter().filter_map(|request| request.into_command().rollback);
+        for (rollback, place) in rollbacks.zip(responses) {
+            let answered = self.call::<PlainResponse>(BatchRollbackRequest::PATH, rollback).await;
+            *place = Some(answered.map_err(Error::GrpcAPI)?.into());
+        }
+        Ok(())
     }
 
     /// One message on a stream, for who has a turn. `on_answers` sees the responses whenever more have come.

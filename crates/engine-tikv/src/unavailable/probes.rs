@@ -58,7 +58,8 @@ impl Shared {
 
     /// Those of the regions that do not answer are unavailable when all were asked. `at_each` is called as soon as one is found.
     async fn find_silent(&self, regions: Vec<Region>, at_once: usize, at_each: impl Fn(Access)) {
-        let (asked, count) = (self.config.clock.now(), regions.len());
+        let unavailable = self.transactions.unavailable();
+        let (asked, count, commits) = (self.config.clock.now(), regions.len(), unavailable.commits());
         let probe = |region: Region| async {
             let Probed::Silent(silence) = self.probe(&region, REQUEST_TIME_MAX).await else { return None };
             at_each(silence.to);
@@ -71,8 +72,9 @@ impl Shared {
         }
         let unreached = silent.iter().filter(|(_, silence)| silence.to == Access::Read);
         self.note_unreached(unreached.map(|(region, _)| region.key.as_ref()).collect());
-        let others_answer = silent.len() < count;
-        self.transactions.unavailable().add(silent, asked, others_answer);
+        // All regions of a small batch may be of one store.
+        let others_answer = silent.len() < count || unavailable.commits() > commits;
+        unavailable.add(silent, asked, others_answer);
     }
 
     /// Asks the regions of `span`, as far as PD says which they are.
@@ -112,7 +114,7 @@ impl Shared {
         Region { id, span, store_id, key, access, is_readable: false, is_on_probation: false }
     }
 
-    /// Asks a region, and gives it `time_max` for each answer.
+    /// Asks a region, and gives it `time_max` at most for each answer.
     pub(super) async fn probe(&self, region: &Region, time_max: Duration) -> Probed {
         let client = self.client.now();
         if let Some(error) =
