@@ -1,5 +1,5 @@
 use std::collections::HashMap;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::pin::Pin;
@@ -62,15 +62,18 @@ impl Cluster {
         Cluster::start_with(real_pd(), &["--tls".as_ref(), dir.as_os_str()], None)
     }
 
+    /// One that nobody else writes to: in place of a real one a new one of the same programs, if they are named.
+    pub(super) fn without_other_users() -> Cluster {
+        let Some((pd, tikv)) = real_pd().and(real_programs()) else { return Cluster::in_memory() };
+        let arguments = ["--real-pd".as_ref(), &*pd, "--real-tikv".as_ref(), &*tikv];
+        Cluster::start_with(None, &arguments, Some(TempDir::new().expect("a directory")))
+    }
+
     /// One whose clock and safe points are the test's alone. In place of a real one that is a new one of the same programs; `None`
     /// where these are not named: then the test says so, and has nothing to do.
     pub(super) fn with_own_clock() -> Option<Cluster> {
-        if real_pd().is_none() {
-            return Some(Cluster::with_faults());
-        }
-        if let [Some(pd), Some(tikv)] = ["ORLOP_TEST_PD_BIN", "ORLOP_TEST_TIKV_BIN"].map(std::env::var_os) {
-            let arguments = ["--real-pd".as_ref(), &*pd, "--real-tikv".as_ref(), &*tikv];
-            return Some(Cluster::start_with(None, &arguments, Some(TempDir::new().expect("a directory"))));
+        if real_pd().is_none() || real_programs().is_some() {
+            return Some(Cluster::without_other_users());
         }
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         // Not by `println!`, of which nothing is shown when the test passes.
@@ -195,6 +198,10 @@ impl Cluster {
 
 fn real_pd() -> Option<String> {
     std::env::var("ORLOP_TEST_PD").ok()
+}
+
+fn real_programs() -> Option<(OsString, OsString)> {
+    std::env::var_os("ORLOP_TEST_PD_BIN").zip(std::env::var_os("ORLOP_TEST_TIKV_BIN"))
 }
 
 impl Drop for Server {

@@ -53,7 +53,8 @@ impl Onlooker {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_has_the_size_of_its_own_regions_whoever_has_written_them() {
-    let cluster = Cluster::start();
+    // RocksDB takes a record in its memory to be as large as those of all regions are on average.
+    let cluster = Cluster::without_other_users();
     let small = Onlooker::of(&cluster, region_at(&cluster, "a").await).await;
     let large = Onlooker::of(&cluster, region_at(&cluster, "b").await).await;
     let writer = cluster.store("b").await;
