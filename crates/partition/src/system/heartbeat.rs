@@ -9,13 +9,16 @@ use tokio::sync::Semaphore;
 use crate::leadership::LeaderLease;
 use crate::user_keys::is_anybody_in;
 
+/// The log counts as slow when so many heartbeats in a row were late: any disk has one now and then.
+const LATE_BEATS_MIN: u32 = 2;
+
 /// See the module.
 pub(crate) struct Heartbeat {
     clock: Arc<dyn Clock>,
     interval: Duration,
     next: Duration,
-    /// Whether the log takes a record in half of the interval, as far as is known: one that is given up has to be rolled back, too.
-    is_quick: bool,
+    /// Heartbeats since the log last took a record in half of the interval: one that is given up has to be rolled back, too.
+    late_beats: u32,
     stopping: Shutdown,
     /// Transactions that are under way take some of it.
     room: Arc<Semaphore>,
@@ -29,7 +32,7 @@ impl Heartbeat {
         room: Arc<Semaphore>,
     ) -> Heartbeat {
         let interval = lease.beat();
-        Heartbeat { next: clock.now() + interval, clock, interval, is_quick: true, stopping, room }
+        Heartbeat { next: clock.now() + interval, clock, interval, late_beats: 0, stopping, room }
     }
 
     /// A record is being written, which shows it as well.
@@ -40,13 +43,13 @@ impl Heartbeat {
     /// The record that was [shown](Heartbeat::shown) last is done with. One that was late says something of the log only if it `is_alone`: nothing but its slot.
     pub(super) fn ended(&mut self, is_durable: bool, is_alone: bool) {
         let is_quick = is_durable && self.clock.now() + self.interval / 2 < self.next;
-        self.is_quick = is_quick || self.is_quick && !is_alone;
+        self.late_beats = if is_quick { 0 } else { self.late_beats.saturating_add(is_alone.into()) };
     }
 
     /// For how long another record may be tried, so that a heartbeat behind it is in time for a lease that has so much `left`. `None` where
     /// that would be as slow.
     pub(super) fn time_for_others(&self, left: Duration) -> Option<Duration> {
-        self.is_quick.then(|| left.saturating_sub(self.interval))
+        (self.late_beats < LATE_BEATS_MIN).then(|| left.saturating_sub(self.interval))
     }
 
     /// Completes when a record has to be written. Cancel-safe.
@@ -84,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn time_is_kept_for_a_heartbeat_only_while_that_is_quick() {
+    fn time_is_kept_for_a_heartbeat_unless_two_in_a_row_were_late() {
         let clock = Arc::new(ManualClock::default());
         let mut heartbeat = Heartbeat::new(LEASE, clock.clone(), Shutdown::new(), room());
         let mut after = |took, is_durable, is_alone| {
@@ -94,8 +97,9 @@ mod tests {
             heartbeat.time_for_others(LEASE.length)
         };
         let (quick, late, kept) = (LEASE.beat() / 4, LEASE.beat() / 2, Some(LEASE.length - LEASE.beat()));
-        assert_eq!([after(late, true, true), after(quick, false, true)], [None, None]);
-        assert_eq!([after(quick, true, false), after(late, false, false)], [kept, kept]);
+        assert_eq!([after(late, true, true), after(quick, false, true)], [kept, None]);
+        assert_eq!([after(quick, true, false), after(late, true, true)], [kept, kept]);
+        assert_eq!([after(late, false, false), after(late, true, true)], [kept, None]);
     }
 
     #[test]
