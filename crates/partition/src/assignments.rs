@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use base::{Shutdown, TaskKind};
-use layout::log::{Epoch, Incarnation, PartitionId, Slot};
+use layout::log::{Epoch, Incarnation, PartitionId};
 use model::LeaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -227,8 +227,7 @@ impl Assignments {
     /// Whether a part of the log of the partition at `place` is known to be [unavailable](engine::Engine::unavailable): nobody could
     /// take it over now.
     pub fn is_log_unavailable(&self, place: usize) -> bool {
-        let Shared { engine, space, .. } = self.inner.shared.as_ref();
-        engine.unavailable().overlaps(&space.log_span(PartitionId::at(place), Slot(0)).into())
+        self.inner.shared.is_log_unavailable(place)
     }
 
     /// Keeps the partition at `place` with whoever gets it next, for who spreads them: until that one loses it.

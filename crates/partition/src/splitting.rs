@@ -22,7 +22,7 @@ use crate::log_writer::{AppendError, LogWriter, append_to_all};
 use crate::office::Office;
 use crate::open::Taken;
 use crate::rooms::Rooms;
-use crate::sequencer::{Reach, Sequencer};
+use crate::sequencer::{Reach, Sequencer, UNAVAILABLE};
 use crate::shared_log::{HeldLog, STRANDED, SharedLog, WantedFor};
 use crate::state::Shared;
 
@@ -97,6 +97,9 @@ impl Splitting {
         split_at(self.shared.published())?;
         if office.leadership.is_engine_full() {
             return Err(Broken::Split(SplitFailure::NoSpace("TiKV is full: give it space".to_owned())));
+        }
+        if log.is_away() && self.shared.is_log_unavailable(place) {
+            return Err(Broken::Split(SplitFailure::Unavailable(UNAVAILABLE.to_owned())));
         }
         let shutdown = office.opening.world.supervisor.shutdown().clone();
         let stopping = |_| Broken::Split(SplitFailure::Unavailable("the store is stopping".to_owned()));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use base::{Clock, Failure, Supervisor, before};
 use engine::{Engine, Snapshot};
 use layout::KeySpace;
-use layout::log::{Incarnation, PartitionId};
+use layout::log::{Incarnation, PartitionId, Slot};
 use layout::map::PartitionMap;
 use model::{Change, ChangeKind, Event, EventBatch, Key, KeyMeta, KeyRange, LeaseId, RangeEnd, Revision};
 use parking_lot::{Mutex, RwLock};
@@ -291,6 +291,11 @@ impl Shared {
     /// it is published.
     pub(crate) fn newest(&self) -> Revision {
         Revision::new(self.newest.load(Ordering::SeqCst)).max(self.published())
+    }
+
+    /// Whether some of the log of the partition at `place` is [unavailable](Engine::unavailable) from here.
+    pub(crate) fn is_log_unavailable(&self, place: usize) -> bool {
+        self.engine.unavailable().overlaps(&self.space.log_span(PartitionId::at(place), Slot(0)).into())
     }
 
     pub(crate) fn raise_newest(&self, revision: Revision) {

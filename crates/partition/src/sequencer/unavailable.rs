@@ -8,7 +8,7 @@ use engine::UnavailableSpans;
 use model::{KeyRange, Op, Txn};
 
 use super::command::Answer;
-use super::reach::touched_by;
+use super::reach::{Reach, touched_by};
 use super::{Command, Round, Sequencer};
 use crate::error::TxnFailure;
 use crate::shared_log::HeldLog;
@@ -17,11 +17,10 @@ use crate::shared_log::HeldLog;
 pub(crate) const UNAVAILABLE: &str = "a write needs a region of TiKV that does not answer";
 
 impl Sequencer {
-    /// Takes out the commands that cannot be written now, and tells who waits for them. Whether there were any.
-    ///
-    /// Of several logs those are let go that cannot be written: a batch has a slot in each that is held.
+    /// Takes out the commands that cannot be written now, and tells who waits for them. Of several logs those are let go that cannot be
+    /// written: a batch has a slot in each that is held. Whether there were any of either.
     pub(super) fn put_off(&self, commands: &mut Vec<Command>, held: &mut Vec<HeldLog>) -> bool {
-        let (unavailable, before) = (self.shared.engine.unavailable(), commands.len());
+        let (unavailable, before) = (self.shared.engine.unavailable(), commands.len() + held.len());
         if unavailable.is_empty() {
             return false;
         }
@@ -29,7 +28,10 @@ impl Sequencer {
         let down =
             BTreeSet::from_iter(held.iter().filter(|log| is_down(log)).map(|log| log.partition().place()));
         let needs_log = |command: &Command| match self.reaches_all() {
-            true => !self.shared.look_up(|map| touched_by(from_ref(command), map)).is_disjoint(&down),
+            true => {
+                let touched = self.shared.look_up(|map| touched_by(from_ref(command), map));
+                touched.into_iter().any(|place| down.contains(&place) || self.cannot_be_fetched(place))
+            }
             false => !down.is_empty() && self.may_change(command),
         };
         held.retain(|log| !(self.reaches_all() && is_down(log)));
@@ -41,7 +43,14 @@ impl Sequencer {
                 detaching => detaching.fail(TxnFailure::Unavailable(UNAVAILABLE.to_owned())),
             }
         }
-        commands.len() < before
+        commands.len() + held.len() < before
+    }
+
+    /// Whether the partition at `place` would be stranded if it were fetched from its owner, and others be held in vain meanwhile.
+    fn cannot_be_fetched(&self, place: usize) -> bool {
+        let Reach::All(logs) = &self.reach else { return false };
+        logs.at(place).is_some_and(|log| log.is_away() && !log.is_stranded())
+            && self.shared.is_log_unavailable(place)
     }
 
     /// Takes a round back that was certainly not written. Answers the commands that may get through without those that are put off; where

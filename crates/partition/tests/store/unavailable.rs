@@ -14,7 +14,7 @@ use model::{
     Compare, CompareOperator, CompareTarget, DeleteOp, KeyRange, LeaseId, LeaseTtl, Op, RangeOp,
     ReadRevision, Txn,
 };
-use partition::{ReadFailure, SplitFailure, TxnFailure};
+use partition::{ReadFailure, SplitFailure, ToOwner, TxnFailure};
 use tokio::sync::mpsc;
 
 use crate::common::{Machine, USER, forgetful, key, put, put_op, settle, space};
@@ -143,18 +143,32 @@ async fn a_partition_without_its_log_is_still_read_and_holds_up_no_other() {
     machine.txn(Txn::only(Op::Range(RangeOp::of(KeyRange::single(&key("a")))))).await.unwrap();
 }
 
+fn both(one: &str, other: &str) -> Txn {
+    Txn { success: [one, other].map(|name| put_op(name, "1", LeaseId::NONE)).into(), ..Txn::default() }
+}
+
 #[tokio::test]
 async fn of_transactions_over_several_partitions_only_those_wait_that_touch_one_without_its_log() {
     let machine = Machine::start_by(Arc::default(), narrow(&["f", "m"])).await;
     machine.engine.take_down([space().log_span(PartitionId::at(0), Slot(0)).into()]);
-    let both = |names: [&str; 2]| {
-        let success = names.map(|name| put_op(name, "1", LeaseId::NONE)).into();
-        machine.txn(Txn { compares: Vec::new(), success, failure: Vec::new() })
-    };
-    let (mut needy, mut other) = (pin!(both(["a", "z"])), pin!(both(["g", "y"])));
+    let (mut needy, mut other) = (pin!(machine.txn(both("a", "z"))), pin!(machine.txn(both("g", "y"))));
     assert!((&mut needy).now_or_never().is_none());
     assert!(!waits(&mut other).await && waits(&mut needy).await);
     assert_eq!(newest(&machine).await, (2, 2));
+}
+
+#[tokio::test]
+async fn nor_do_the_others_fail_when_the_one_that_touches_it_is_gone_before_their_batch() {
+    let machine = Machine::start_by(Arc::default(), narrow(&["f", "m"])).await;
+    let hold = machine.engine.hold_next_commit();
+    let mut before = pin!(machine.put("z", "0"));
+    assert!(waits(&mut before).await);
+    let (mut needy, mut other) = (Box::pin(machine.txn(both("a", "z"))), pin!(machine.txn(both("g", "y"))));
+    assert!((&mut needy).now_or_never().is_none() && waits(&mut other).await);
+    drop(needy);
+    machine.engine.take_down([space().log_span(PartitionId::at(0), Slot(0)).into()]);
+    hold.release();
+    other.await.unwrap();
 }
 
 #[tokio::test]
@@ -263,6 +277,29 @@ async fn a_leader_puts_nothing_off_whose_partition_is_away() {
     let mut next =
         pin!(machine.txn(put("b", "2")).map(|failed| assert_eq!(failed, Err(TxnFailure::Elsewhere))));
     assert!(!waits(&mut next).await);
+}
+
+/// It would be stranded, and the other partitions of the transaction be held for seconds.
+#[tokio::test]
+async fn a_partition_whose_log_is_known_to_be_down_is_fetched_for_no_transaction_and_no_split() {
+    let (machine, clock) = machine().await;
+    let (owner, _candidate) = machine.follower_by(clock, 2).await;
+    let ((to_owner, mut from_leader), (_to_leader, from_owner)) =
+        (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let assignments = machine.store.assignments();
+    let mut serving = pin!(assignments.serve(owner.store.incarnation, from_owner, to_owner));
+    assert!(waits(&mut serving).await && assignments.assign(1, Some(owner.store.incarnation)));
+    assert!(waits(&mut serving).await && matches!(from_leader.try_recv(), Ok(ToOwner::Assign(..))));
+    machine.engine.take_down([space().log_span(PartitionId::at(1), Slot(0)).into(), objects_of("b")]);
+    let (mut finder, mut needy) = (pin!(machine.txn(put("b", "1"))), pin!(machine.txn(both("a", "z"))));
+    assert!(waits(&mut finder).await && waits(&mut needy).await);
+    assert!(!waits(&mut pin!(machine.put("c", "1"))).await);
+    let split = machine.store.keys.split(key("t"));
+    assert!(
+        !waits(&mut pin!(split.map(|split| assert!(matches!(split, Err(SplitFailure::Unavailable(_)))))))
+            .await
+    );
+    assert!(waits(&mut serving).await && from_leader.is_empty());
 }
 
 /// A leader keeps the lead until each write is answered.
