@@ -45,6 +45,8 @@ pub enum PlantedBug {
     SplitUnsorted,
     /// The engine answers with the time of the process's own machine instead of the one that all processes share.
     ClockOfItsOwn,
+    /// A commit of several partitions' batches whose outcome is unclear is taken for refused.
+    UnclearGroupRefused,
     /// Invariant 2: a batch takes its slot whether or not somebody has it.
     SlotOverwritten,
     /// R4: a takeover does not look whether it is the log's last slot once it is durable.
@@ -87,7 +89,7 @@ pub enum PlantedBug {
 
 impl PlantedBug {
     /// The bugs that are searched for with seeds and faults.
-    pub const SEARCHED: [PlantedBug; 19] = [
+    pub const SEARCHED: [PlantedBug; 20] = [
         PlantedBug::AckBeforeFsync,
         PlantedBug::ProgressBeforeEvent,
         PlantedBug::SkippedSlot,
@@ -107,6 +109,7 @@ impl PlantedBug {
         PlantedBug::SplitUnsorted,
         PlantedBug::ReclaimsBeforeParent,
         PlantedBug::ClockOfItsOwn,
+        PlantedBug::UnclearGroupRefused,
     ];
 
     /// Rules of the protocol, taken out. Each has a test that fails then: see `is_found_by`.
@@ -145,6 +148,7 @@ impl PlantedBug {
             PlantedBug::NoFiller => "no-filler",
             PlantedBug::ReclaimsTooMuch => "reclaims-too-much",
             PlantedBug::UnpublishedShown => "unpublished-shown",
+            PlantedBug::UnclearGroupRefused => "unclear-group-refused",
             PlantedBug::AheadOfOthers => "ahead-of-others",
             PlantedBug::OwnerAnswersFirst => "owner-answers-first",
             PlantedBug::TakenBackUnread => "taken-back-unread",

@@ -37,6 +37,8 @@ const TIKV_KEYS_NAMED_MAX: usize = 1_000_000;
 const TIKV_KEPT_BYTES_MAX: usize = 8 << 20;
 /// Commits that a busy server begins without waiting for others to share them. Fewer saved no more CPU (ADR 0057).
 const TIKV_UNSHARED_COMMITS_MAX: usize = 4;
+/// For so long behind one that has met trouble it shares none: as long as a commit is tried.
+const TIKV_UNSHARED_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// What a server that comes back keeps of the ones before it in the same process.
 #[derive(Clone, Default)]
@@ -387,6 +389,7 @@ async fn open_store(
                     commits_at_once: TIKV_UNSHARED_COMMITS_MAX,
                     // A group is to wait behind nothing that its batches would not.
                     bytes_max: engine.limits().small_batch_bytes_max,
+                    unshared_time: TIKV_UNSHARED_TIME_MIN,
                 }),
             },
             EngineKind::Embedded | EngineKind::Memory => {

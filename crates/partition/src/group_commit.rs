@@ -15,7 +15,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Clock, OthersFirst, before};
+use base::{Clock, OthersFirst, PlantedBug, before, is_planted};
 use engine::{Batch, BatchClass, CommitError, Engine};
 use foldhash::{HashSet, HashSetExt};
 use parking_lot::Mutex;
@@ -36,6 +36,8 @@ pub struct GroupLimits {
     pub commits_at_once: usize,
     /// Bytes of keys and values in a group. A batch of more than half as many goes by itself.
     pub bytes_max: usize,
+    /// For so long behind a commit that has failed or was slow none is shared: what is wrong with one partition is to hold others up once.
+    pub unshared_time: Duration,
 }
 
 /// See the module. One for each process.
@@ -81,8 +83,9 @@ enum Place {
 
 impl GroupCommit {
     pub(crate) fn new(engine: Arc<dyn Engine>, clock: Arc<dyn Clock>, limits: GroupLimits) -> GroupCommit {
-        let GroupLimits { above_per_sec, commits_at_once, bytes_max } = limits;
-        let (policy, turns) = (Mutex::new(Policy::new(above_per_sec)), Semaphore::new(commits_at_once));
+        let GroupLimits { above_per_sec, commits_at_once, bytes_max, unshared_time } = limits;
+        let policy = Mutex::new(Policy::new(above_per_sec, unshared_time));
+        let turns = Semaphore::new(commits_at_once);
         GroupCommit { engine, clock, bytes_max, policy, turns, newest: Mutex::default() }
     }
 
@@ -162,6 +165,9 @@ impl GroupCommit {
                 @ (CommitError::Conflict { .. } | CommitError::Unavailable(_) | CommitError::NoSpace(_)),
             ) => {
                 warn!(batches = count, %error, "a commit of several partitions was refused: each goes by itself for a while");
+                Verdict::GroupRefused
+            }
+            Err(CommitError::Undetermined(_)) if is_planted(PlantedBug::UnclearGroupRefused) => {
                 Verdict::GroupRefused
             }
             outcome @ (Ok(()) | Err(CommitError::Undetermined(_) | CommitError::Closed(_))) => {

@@ -116,7 +116,11 @@ impl Disk {
     async fn travel(self: Arc<Disk>, batch: Batch, answer: oneshot::Sender<Result<(), CommitError>>) {
         let maybe = || Err(CommitError::Undetermined("simulated: no answer came".to_owned()));
         self.hop().await;
-        let outcome = match self.fate() {
+        let fate = self.fate();
+        if matches!(fate, Fate::AnswerLost | Fate::Lost | Fate::Late(_)) {
+            self.oracle.left_unclear(&batch.writes);
+        }
+        let outcome = match fate {
             Fate::Arrives => self.apply(batch).await,
             Fate::Refused => Err(CommitError::Unavailable("simulated".to_owned())),
             // Batches that free space may use what is set aside for them, where something is: on TiKV nothing.

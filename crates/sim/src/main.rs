@@ -124,6 +124,7 @@ fn play(runs: impl Iterator<Item = (u64, Options)>) -> ExitCode {
          leader, {starts} starts of a process, {took:.1} s, {:.0} runs a minute",
         count as f64 / took * 60.0
     );
+    reached.all().for_each(|line| println!("{line}"));
     let missed = reached.missed();
     missed.iter().for_each(|missed| println!("{missed}"));
     if missed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

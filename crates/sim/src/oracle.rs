@@ -63,6 +63,8 @@ pub(crate) struct Known {
     has_groups: bool,
     /// How often they have.
     pub(crate) groups: u64,
+    /// How often they have tried to, and not heard what came of it.
+    pub(crate) unclear_groups: u64,
 }
 
 #[derive(Default)]
@@ -129,6 +131,11 @@ impl Oracle {
         }
     }
 
+    /// Who has sent a batch will not hear what became of it.
+    pub(crate) fn left_unclear(&self, writes: &[Write]) {
+        self.known().unclear_groups += u64::from(self.sort(writes).is_ok_and(|batch| batch.is_group()));
+    }
+
     fn sort(&self, writes: &[Write]) -> Result<Sorted<'_>, String> {
         let space = &self.space;
         let mut sorted = Sorted {
@@ -185,6 +192,14 @@ impl Oracle {
     }
 }
 
+impl Sorted<'_> {
+    /// Whether several batches share the commit.
+    fn is_group(&self) -> bool {
+        let of_clients = self.slots.iter().filter(|(.., record)| matches!(record.body, Body::Changes(_)));
+        BTreeSet::from_iter(of_clients.map(|(.., record)| record.revision)).len() > 1
+    }
+}
+
 impl Known {
     /// The compacted revision, and the newest.
     pub(crate) fn bounds(&self) -> (i64, i64) {
@@ -219,9 +234,7 @@ impl Known {
         if batch.slots.is_empty() && (!batch.index.is_empty() || !batch.objects.is_empty()) {
             return Err("records are written without a slot".to_owned());
         }
-        let of_clients = batch.slots.iter().filter(|(.., record)| matches!(record.body, Body::Changes(_)));
-        let revisions = BTreeSet::from_iter(of_clients.map(|(.., record)| record.revision));
-        self.groups += u64::from(revisions.len() > 1);
+        self.groups += u64::from(batch.is_group());
         for (partition, slot, record) in &batch.slots {
             if self.is_stray(*partition, *slot, record) && batch.index.is_empty() && batch.objects.is_empty()
             {

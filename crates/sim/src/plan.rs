@@ -104,6 +104,31 @@ impl Plan {
         if world.chance(300) { plan.overtaken(world) } else { plan }
     }
 
+    /// The same with all partitions written at once, in an engine that fails: else batches hardly meet, and faults never strike one that they share.
+    pub(crate) fn crowded(self, world: &World) -> Plan {
+        let splits =
+            Vec::from_iter(SPLITS.iter().filter_map(|&split| Key::new(Bytes::from_static(split)).ok()));
+        let share = || *world.pick(&[10, 80]);
+        Plan {
+            keys: KEYS.to_vec(),
+            writers: 8,
+            calls: 20 + world.below(20),
+            pause_max: Duration::from_millis(2),
+            weather: Weather {
+                hop_max: Duration::from_millis(2),
+                refused: share(),
+                no_space: share(),
+                answer_lost: share(),
+                lost: share(),
+                late: share(),
+                late_max: Duration::from_millis(*world.pick(&[5, 50])),
+                ..self.weather
+            },
+            partitions: PartitionMap::split_at(&splits).unwrap_or_default(),
+            ..self
+        }
+    }
+
     /// The same, about owners that sleep through their lease and wake up to answer: chance alone brings that together
     /// once in a thousand runs.
     fn overtaken(self, world: &World) -> Plan {

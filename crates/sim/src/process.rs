@@ -105,11 +105,12 @@ impl Host {
         };
         // As with the embedded engine, in every second run of a process that is alone.
         settings.batch.spans_partitions = plan.leader_lease.is_none() && plan.keys.len().is_multiple_of(2);
-        // Whenever they can, and full with a few.
+        // Whenever they can, also behind a fault, and full with a few.
         let groups = |commits_at_once| GroupLimits {
             above_per_sec: NonZeroU32::MIN,
             commits_at_once,
             bytes_max: 2 << 10,
+            unshared_time: Duration::ZERO,
         };
         settings.batch.groups = plan.commits_at_once.map(groups);
         if let Some(history_bytes_max) = plan.memory_bytes {

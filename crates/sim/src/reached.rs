@@ -12,7 +12,7 @@ const ONE_OF: u64 = 100;
 type Tells = fn(&Report) -> bool;
 
 /// What the simulation is there for.
-const KINDS: [(&str, Tells); 6] = [
+const KINDS: [(&str, Tells); 7] = [
     ("clients write", |report| report.revision > 20),
     ("a process is killed", |report| report.kills > 0),
     // Once at the end of every run.
@@ -20,6 +20,7 @@ const KINDS: [(&str, Tells); 6] = [
     ("there are several partitions", |report| report.partitions > 1),
     ("owners beside the leader write", |report| report.owned > 0),
     ("batches share a commit", |report| report.groups > 0),
+    ("the outcome of one that they share is unclear", |report| report.unclear_groups > 0),
 ];
 
 /// How many runs have reached what.
@@ -36,6 +37,12 @@ impl Reached {
         for (count, (_, is_reached)) in self.counts.iter_mut().zip(KINDS) {
             *count += u64::from(is_reached(report));
         }
+    }
+
+    /// A line for each kind; none of a single seed.
+    pub(crate) fn all(&self) -> impl Iterator<Item = String> {
+        let kinds = self.counts.into_iter().zip(KINDS).filter(|_| self.runs > 1);
+        kinds.map(|(count, (kind, _))| format!("{count:>6} in which {kind}"))
     }
 
     /// A line for each kind that too few runs have reached; none while there are too few runs to say.
@@ -60,6 +67,7 @@ mod tests {
             partitions: 3,
             owned: 7,
             groups: 2,
+            unclear_groups: 1,
             ..Report::default()
         };
         let mut reached = Reached::default();

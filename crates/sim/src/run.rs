@@ -28,6 +28,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const STRIKES_MAX: u32 = 50;
 /// One seed in so many has clocks that are wrong.
 const WRONG_CLOCKS_EVERY: u64 = 3;
+/// And one in so many of those that may share commits has many writers.
+const CROWDED_EVERY: u64 = 5;
 /// How often a read is tried in fair weather.
 const READS_MAX: u32 = 30;
 /// How long to wait for what must come in fair weather before the run counts as stuck.
@@ -54,6 +56,8 @@ pub struct Report {
     pub owned: u64,
     /// How many commits were shared by several batches.
     pub groups: u64,
+    /// How often the outcome of such a one was unclear.
+    pub unclear_groups: u64,
     /// How many partitions there were in the end.
     pub partitions: usize,
     /// What was wrong, if anything was.
@@ -81,6 +85,9 @@ pub fn run(seed: u64, options: Options) -> Report {
     // Nor this. With none every batch waits for others.
     let commits_at_once = [None, Some(0), None, Some(1)][(seed / WRONG_CLOCKS_EVERY % 4) as usize];
     plan.commits_at_once = commits_at_once.filter(|_| plan.leader_lease.is_some());
+    if plan.commits_at_once.is_some() && seed.is_multiple_of(CROWDED_EVERY) {
+        plan = plan.crowded(&world);
+    }
     let plan = Arc::new(plan);
     world.tell(|| format!("{plan:?}"));
     // Cannot fail: the prefix is printable.
@@ -110,6 +117,7 @@ pub fn run(seed: u64, options: Options) -> Report {
         compactions: known.compactions,
         owned: known.owned,
         groups: known.groups,
+        unclear_groups: known.unclear_groups,
         partitions: known.map.count(),
         violation: outcome.and_then(|checked| checked).err(),
         words: world.words(),

@@ -7,8 +7,6 @@ use std::time::Duration;
 pub(super) const BURST_BATCHES: u32 = 16;
 /// A commit that takes so long has met trouble, as has one that fails: a hundred times what it takes as a rule.
 pub(super) const SLOW_COMMIT_TIME_MIN: Duration = Duration::from_millis(500);
-/// For so long behind the last such commit none is shared: what is wrong with one partition is to hold others up once.
-pub(super) const UNSHARED_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// See the module.
 pub(super) struct Policy {
@@ -16,13 +14,14 @@ pub(super) struct Policy {
     interval: Duration,
     /// When the next batch would come at that rate, as in the generic cell rate algorithm (ITU-T I.371).
     due: Duration,
+    unshared_time: Duration,
     unshared_until: Duration,
 }
 
 impl Policy {
-    pub(super) fn new(above_per_sec: NonZeroU32) -> Policy {
+    pub(super) fn new(above_per_sec: NonZeroU32, unshared_time: Duration) -> Policy {
         let interval = Duration::from_secs(1) / above_per_sec.get();
-        Policy { interval, due: Duration::ZERO, unshared_until: Duration::ZERO }
+        Policy { interval, due: Duration::ZERO, unshared_time, unshared_until: Duration::ZERO }
     }
 
     /// Counts a batch that comes `now`. Whether it may wait for others.
@@ -36,7 +35,7 @@ impl Policy {
     /// A commit that has `begun` then is over `now`.
     pub(super) fn ended(&mut self, begun: Duration, now: Duration, is_durable: bool) {
         if !is_durable || now >= begun + SLOW_COMMIT_TIME_MIN {
-            self.unshared_until = now + UNSHARED_TIME_MIN;
+            self.unshared_until = now + self.unshared_time;
         }
     }
 }
@@ -46,9 +45,10 @@ mod tests {
     use super::*;
 
     const MILLISECOND: Duration = Duration::from_millis(1);
+    const UNSHARED_TIME: Duration = Duration::from_secs(10);
 
     fn above_a_thousand() -> Policy {
-        Policy::new(NonZeroU32::new(1000).unwrap())
+        Policy::new(NonZeroU32::new(1000).unwrap(), UNSHARED_TIME)
     }
 
     /// How many of a hundred batches that come `now` may wait.
@@ -80,8 +80,8 @@ mod tests {
         {
             let mut policy = above_a_thousand();
             policy.ended(Duration::ZERO, took, is_durable);
-            assert_eq!(of_a_crowd(&mut policy, took + UNSHARED_TIME_MIN - MILLISECOND) == 0, is_trouble);
-            assert_eq!(of_a_crowd(&mut policy, took + UNSHARED_TIME_MIN), 100);
+            assert_eq!(of_a_crowd(&mut policy, took + UNSHARED_TIME - MILLISECOND) == 0, is_trouble);
+            assert_eq!(of_a_crowd(&mut policy, took + UNSHARED_TIME), 100);
         }
     }
 }

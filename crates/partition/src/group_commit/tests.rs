@@ -6,10 +6,11 @@ use engine::fault::{CommitFault, FaultEngine, Hold};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 
-use super::policy::{BURST_BATCHES, UNSHARED_TIME_MIN};
+use super::policy::BURST_BATCHES;
 use super::*;
 
 const BYTES_MAX: usize = 100;
+const UNSHARED_TIME: Duration = Duration::from_secs(10);
 const COMMITTED: Verdict = Verdict::Outcome(Ok(()));
 
 /// A process with one turn, to which many batches have just come.
@@ -33,7 +34,12 @@ impl Process {
     fn new() -> Process {
         let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
         let clock = Arc::new(ManualClock::default());
-        let limits = GroupLimits { above_per_sec: NonZeroU32::MIN, commits_at_once: 1, bytes_max: BYTES_MAX };
+        let limits = GroupLimits {
+            above_per_sec: NonZeroU32::MIN,
+            commits_at_once: 1,
+            bytes_max: BYTES_MAX,
+            unshared_time: UNSHARED_TIME,
+        };
         let commits = GroupCommit::new(engine.clone(), clock.clone(), limits);
         (0..2 * BURST_BATCHES).for_each(|_| _ = commits.policy.lock().arrives(clock.now()));
         Process { engine, clock, commits }
@@ -144,7 +150,7 @@ async fn nor_does_anything_for_a_while_behind_a_commit_that_has_failed() {
     let hold = process.engine.hold_next_commit();
     let _stuck = (process.waiting(batch("stuck")), hold);
     assert_eq!(process.commits.commit(batch("c")).now_or_never(), Some(COMMITTED));
-    process.clock.advance(UNSHARED_TIME_MIN);
+    process.clock.advance(UNSHARED_TIME);
     assert_eq!(process.commits.commit(batch("d")).now_or_never(), None);
 }
 

@@ -24,7 +24,12 @@ struct Crowded {
 
 impl Crowded {
     async fn start() -> Crowded {
-        let groups = GroupLimits { above_per_sec: NonZeroU32::MIN, commits_at_once: 0, bytes_max: 1 << 20 };
+        let groups = GroupLimits {
+            above_per_sec: NonZeroU32::MIN,
+            commits_at_once: 0,
+            bytes_max: 1 << 20,
+            unshared_time: Duration::from_secs(10),
+        };
         let settings = Settings {
             partitions: PartitionMap::split_at(&[key("m")]).unwrap(),
             batch: BatchLimits { groups: Some(groups), ..BatchLimits::default() },
