@@ -21,6 +21,8 @@ pub(crate) struct Cost {
     pub(crate) mapped_bytes: u64,
     /// Bytes that it caused to be written to storage.
     pub(crate) written_bytes: u64,
+    /// And to be read from it: not what the system had in its cache.
+    pub(crate) read_bytes: u64,
 }
 
 impl Cost {
@@ -46,6 +48,7 @@ pub(crate) fn of(pid: u32) -> io::Result<Cost> {
         rss_bytes: labelled(&status, "VmRSS:") * 1024,
         mapped_bytes: labelled(&status, "RssFile:") * 1024,
         written_bytes: labelled(&io, "write_bytes:"),
+        read_bytes: labelled(&io, "read_bytes:"),
     })
 }
 
@@ -58,6 +61,7 @@ pub(crate) fn of_all(pids: &[u32]) -> io::Result<Cost> {
         all.rss_bytes += one.rss_bytes;
         all.mapped_bytes += one.mapped_bytes;
         all.written_bytes += one.written_bytes;
+        all.read_bytes += one.read_bytes;
     }
     Ok(all)
 }

@@ -63,6 +63,8 @@ pub(crate) struct Measurement {
     pub(crate) rss_extra_mib: Option<f64>,
     /// Bytes written to storage, per operation.
     pub(crate) written_bytes: Option<f64>,
+    /// And read from it. A system may drop files from its cache though it has memory left: then a row measures the disk.
+    pub(crate) read_bytes: Option<f64>,
     /// What only this row has, by name with unit.
     pub(crate) extra: BTreeMap<String, f64>,
 }

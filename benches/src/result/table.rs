@@ -63,7 +63,7 @@ fn line(results: &Results, row: &str, system: &str) -> String {
     )
 }
 
-/// What only this row has.
+/// What only this row has, and what it has read from the disk if any round has.
 fn more(results: &Results, row: &str, system: &str) -> String {
     let names =
         results.rounds(row, system).next().map(|first| first.extra.keys().cloned().collect::<Vec<_>>());
@@ -72,7 +72,11 @@ fn more(results: &Results, row: &str, system: &str) -> String {
         // Of a takeover tenths of a second would say nothing.
         Some(format!("{name} {}", spread.text(if spread.max < 10.0 { 2 } else { 1 })))
     });
-    numbers.collect::<Vec<_>>().join(", ")
+    let read = results.spread(row, system, |measured| measured.read_bytes).filter(|read| read.max >= 1.0);
+    numbers
+        .chain(read.map(|read| format!("B read from the disk {}", read.text(0))))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn dash() -> String {
@@ -98,5 +102,14 @@ mod tests {
         assert!(text.contains("| objects/s 9.5 (7.0–12.0) |"), "{text}");
         assert!(text.contains("| etcd | 5 (5–5) |"), "{text}");
         assert!(text.contains("list/paged, kine: no time"), "{text}");
+    }
+
+    #[test]
+    fn a_row_says_so_when_any_of_its_rounds_has_read_from_the_disk() {
+        let mut results = results(&[("orlop", &[(1, 1.0); 3])]);
+        results.measurements.iter_mut().for_each(|measured| measured.read_bytes = Some(0.0));
+        assert_eq!(more(&results, &results.measurements[0].row, "orlop"), "");
+        results.measurements[1].read_bytes = Some(900.0);
+        assert_eq!(more(&results, &results.measurements[0].row, "orlop"), "B read from the disk 0 (0–900)");
     }
 }

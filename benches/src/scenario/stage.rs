@@ -146,8 +146,9 @@ impl<'s> Stage<'s> {
                 to.cpu.saturating_sub(from.cpu).as_secs_f64() * 1e6 / driven.ops.max(1) as f64
             };
             let (servers, stores) = (server.zip(server_now), store.zip(store_now));
-            let bytes_per_op = |(from, to): (Cost, Cost)| {
-                to.written_bytes.saturating_sub(from.written_bytes) as f64 / driven.ops.max(1) as f64
+            let bytes_per_op = |bytes: fn(Cost) -> u64| {
+                let of = |(from, to)| bytes(to).saturating_sub(bytes(from));
+                Some((of(servers?) + stores.map_or(0, of)) as f64 / driven.ops.max(1) as f64)
             };
             let us = |quantile| driven.latency_us.value_at_quantile(quantile);
             let of_server = |(number, (from, to)): (usize, (&Cost, &Cost))| {
@@ -168,8 +169,8 @@ impl<'s> Stage<'s> {
                 generator_cpu_us: per_op(&own, &own_now),
                 rss_mib: server_now.map(|cost| mib(cost.rss_bytes)),
                 rss_extra_mib: server.map(|from| mib(peak.saturating_sub(from.own_bytes()))),
-                written_bytes: servers
-                    .map(|servers| bytes_per_op(servers) + stores.map_or(0.0, bytes_per_op)),
+                written_bytes: bytes_per_op(|cost| cost.written_bytes),
+                read_bytes: bytes_per_op(|cost| cost.read_bytes),
                 extra: if each.len() > 1 { of_servers.collect() } else { BTreeMap::new() },
             });
         }
@@ -180,8 +181,8 @@ impl<'s> Stage<'s> {
     pub(crate) async fn keep(&mut self, row: &str, driven: Driven) -> Result<(), Error> {
         self.measure(row, async { Ok(driven) }).await?;
         if let Some(last) = self.found.last_mut().filter(|last| last.row == row) {
-            (last.server_cpu_us, last.store_cpu_us, last.rss_extra_mib, last.written_bytes) =
-                (None, None, None, None);
+            (last.server_cpu_us, last.store_cpu_us, last.rss_extra_mib) = (None, None, None);
+            (last.written_bytes, last.read_bytes) = (None, None);
             last.extra.clear();
         }
         Ok(())
