@@ -173,17 +173,18 @@ impl Results {
         markdown(&head, self.rows().into_iter().map(line))
     }
 
-    /// CPU time of each load by the number of keys.
-    fn by_size(&self) -> String {
+    /// CPU time of each load by the number of keys, for each system behind its heading.
+    fn by_size(&self, systems: &[(&str, &str)]) -> String {
         let rows = self.rows();
         let parts = || rows.iter().filter_map(|row| row.strip_prefix("size-")?.split_once('/'));
         let (loads, sizes) = (super::firsts(parts().map(|it| it.0)), super::firsts(parts().map(|it| it.1)));
+        let columns = || systems.iter().flat_map(|system| sizes.iter().map(move |size| (system, size)));
         let line = |load: &&str| {
-            let cells = sizes.iter().map(|size| self.cpu(&format!("size-{load}/{size}"), "orlop"));
+            let cells = columns().map(|((system, _), size)| self.cpu(&format!("size-{load}/{size}"), system));
             std::iter::once(load.to_string()).chain(cells).collect()
         };
-        let head: Vec<_> = ["keys"].iter().chain(&sizes).map(ToString::to_string).collect();
-        markdown(&head, loads.iter().map(line))
+        let head = columns().map(|((_, heading), size)| format!("{heading}{size}"));
+        markdown(&Vec::from_iter(std::iter::once("keys".to_owned()).chain(head)), loads.iter().map(line))
     }
 
     fn beside_kubebrain(&self) -> String {
@@ -335,7 +336,8 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("lists", run.side_by_side(&SEVERAL, &stores)),
         ("ranges", kept("ranges").ranges()),
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
-        ("sizes", run.by_size()),
+        ("sizes", run.by_size(&[("orlop", "")])),
+        ("fleet-sizes", kept("fleet-sizes").by_size(&[("tikv-1", "1 server: "), ("tikv-3", "3: ")])),
         ("kubebrain", run.beside_kubebrain()),
         ("stalls", run.stalls()),
         ("volume", kept("volume").for_volume()),
