@@ -4,6 +4,7 @@
 mod reached;
 mod watchdog;
 
+use std::num::NonZeroU64;
 use std::process::ExitCode;
 
 use base::{Clock, PlantedBug, SystemClock, plant};
@@ -15,6 +16,8 @@ use crate::watchdog::Watchdog;
 
 /// How much of a violation is printed in a list.
 const VIOLATION_CHARS_MAX: usize = 100;
+/// A seed that has failed could not be looked at then.
+const NOT_REPEATED: &str = "a second run took other steps: something goes by the order of a hash table, an address or the machine's clock";
 
 /// Plays seeds of the simulation; exits with 1 at the first one that goes wrong, or when a thousand or more
 /// hardly reach what they are there for.
@@ -32,6 +35,9 @@ struct Args {
     /// The first of them; drawn when it is not given
     #[arg(long)]
     first: Option<u64>,
+    /// Play one run in so many a second time, which has to take the same steps
+    #[arg(long, value_name = "RUNS", default_value = "10")]
+    repeat_every: NonZeroU64,
     /// Print what happened
     #[arg(long, requires = "seed")]
     words: bool,
@@ -85,7 +91,7 @@ fn main() -> ExitCode {
             Box::new((first..first.saturating_add(args.seeds)).map(|seed| (seed, Options::default())))
         }
     };
-    play(runs)
+    play(runs, args.repeat_every)
 }
 
 /// A seed that nobody has chosen: short enough to be typed.
@@ -93,7 +99,7 @@ fn drawn() -> u64 {
     base::Random::next_u64(&base::SystemRandom) % 1_000_000_000
 }
 
-fn play(runs: impl Iterator<Item = (u64, Options)>) -> ExitCode {
+fn play(runs: impl Iterator<Item = (u64, Options)>, repeat_every: NonZeroU64) -> ExitCode {
     let begun = SystemClock.now();
     let watchdog = Watchdog::start();
     let (mut count, mut steps, mut revisions, mut starts) = (0u64, 0, 0, 0);
@@ -115,6 +121,10 @@ fn play(runs: impl Iterator<Item = (u64, Options)>) -> ExitCode {
         }
         if let Some(violation) = &report.violation {
             println!("{}", wrong(&report, &options, violation));
+            return ExitCode::FAILURE;
+        }
+        if count % repeat_every == 0 && run(seed, options).fingerprint != report.fingerprint {
+            println!("{}", wrong(&report, &options, NOT_REPEATED));
             return ExitCode::FAILURE;
         }
     }

@@ -535,7 +535,10 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        for (&id, watcher) in &self.watchers {
+        // The order in which they leave decides that of the others in the hub: by the table's, a simulation would not repeat.
+        let mut watchers = Vec::from_iter(&self.watchers);
+        watchers.sort_unstable_by_key(|(id, _)| **id);
+        for (&id, watcher) in watchers {
             self.leave(id, watcher);
         }
     }
