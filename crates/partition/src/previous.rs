@@ -1,7 +1,10 @@
 //! The versions that events replaced, for those who watch them.
 
+mod claims;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use model::Event;
@@ -10,14 +13,20 @@ use parking_lot::Mutex;
 use crate::error::ReadFailure;
 use crate::reader::put_in;
 use crate::state::Shared;
+use claims::{Claims, Missing};
 
 /// The newest events keep what they replaced up to so many bytes, with their own: whoever watches them asks at about the same
 /// time. One event keeps it in any case.
 const PREVIOUS_BYTES_MAX: usize = 16 << 20;
+/// For so long somebody waits for what others read, who may be stuck for a value that only they need.
+const CLAIM_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Remembers which events keep what they replaced.
+/// Remembers which events keep what they replaced, and for which that is being read.
 #[derive(Debug, Default)]
-pub(crate) struct PreviousVersions(Mutex<Kept>);
+pub(crate) struct PreviousVersions {
+    kept: Mutex<Kept>,
+    claims: Claims,
+}
 
 #[derive(Debug, Default)]
 struct Kept {
@@ -29,7 +38,7 @@ impl PreviousVersions {
     /// Has the event keep the version that it replaced, until others have taken its place.
     fn keep(&self, event: &Arc<Event>, replaced: Bytes) {
         let weight = event.weight() + replaced.len();
-        let mut kept = self.0.lock();
+        let mut kept = self.kept.lock();
         if !event.keep_previous(replaced) {
             return;
         }
@@ -51,10 +60,12 @@ impl Shared {
         if event.change.previous.is_none() {
             return Ok(None);
         }
+        self.look_up_previous(std::slice::from_ref(event)).await?;
         let object_key = match self.previous_in_memory(event) {
             Ok(previous) => return Ok(Some(previous)),
             Err(object_key) => object_key,
         };
+        // It is gone or damaged, or has had to make room already.
         let records = self.engine.get_many(std::slice::from_ref(&object_key)).await?;
         let Some(record) = records.into_iter().next().flatten() else {
             // The newest state that it belongs to is the one before the event.
@@ -66,20 +77,38 @@ impl Shared {
         Ok(Some(previous))
     }
 
-    /// Has these events keep what they replaced, with one read of the engine at most. What is gone or damaged is left to
-    /// [`Shared::previous`], which says so.
+    /// Has these events keep what they replaced, with one read of the engine for those that nobody else is reading, and more
+    /// only where these do not bring theirs. What is gone or damaged is left to [`Shared::previous`], which says so.
     pub(crate) async fn look_up_previous(&self, events: &[Arc<Event>]) -> Result<(), ReadFailure> {
         let replacing = events.iter().filter(|event| !event.change.previous.is_none());
-        let (missing, object_keys): (Vec<_>, Vec<_>) =
-            replacing.filter_map(|event| Some((event, self.previous_in_memory(event).err()?))).unzip();
+        let mut missing = Vec::from_iter(
+            replacing.filter_map(|event| Some((event, self.previous_in_memory(event).err()?))),
+        );
         if missing.is_empty() {
             return Ok(());
         }
+        let deadline = self.clock.now() + CLAIM_WAIT_MAX;
+        while !missing.is_empty() && self.clock.now() < deadline {
+            let (claim, awaited) = self.previous.claims.claim(missing);
+            self.read_previous(&claim.missing).await?;
+            // Nobody is to wait for one who waits.
+            drop(claim);
+            missing = awaited.left(self.clock.as_ref(), deadline).await;
+        }
+        self.read_previous(&missing).await
+    }
+
+    async fn read_previous(&self, missing: &[Missing<'_>]) -> Result<(), ReadFailure> {
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let object_keys = Vec::from_iter(missing.iter().map(|(_, object_key)| object_key.clone()));
         let records = self.engine.get_many(&object_keys).await?;
-        for ((event, object_key), record) in missing.into_iter().zip(&object_keys).zip(records) {
+        for ((event, object_key), record) in missing.iter().zip(records) {
             if let Some(Ok(previous)) = record.map(|record| put_in(&self.space, object_key, &record)) {
                 // Among others it may share memory with them.
-                self.previous.keep(event, Bytes::copy_from_slice(&previous));
+                let own = if missing.len() == 1 { previous } else { Bytes::copy_from_slice(&previous) };
+                self.previous.keep(event, own);
             }
         }
         Ok(())

@@ -19,6 +19,7 @@ mod model;
 mod owners;
 mod ownership;
 mod partitions;
+mod previous;
 mod replica;
 mod returns;
 mod settling;

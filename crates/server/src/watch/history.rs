@@ -95,14 +95,16 @@ mod tests {
     use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
     use engine::MemoryEngine;
     use engine::fault::{FaultEngine, FaultRates, ReadFault};
+    use futures_util::future::join_all;
     use layout::KeySpace;
     use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Txn};
     use partition::{Settings, Store, World};
+    use watch::{Filter, Request, Session, Update};
 
     use super::*;
 
-    #[tokio::test]
-    async fn who_looks_up_several_events_is_told_what_is_not_about_one_of_them() {
+    /// A store without a cache, whose time stands still.
+    async fn store() -> (Arc<FaultEngine>, UserKeys) {
         let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
         let world = World {
             engine: engine.clone(),
@@ -111,21 +113,59 @@ mod tests {
             supervisor: Supervisor::new(Shutdown::new()),
         };
         let settings = Settings { cache_bytes_max: 0, ..Settings::new(KeySpace::new("").unwrap()) };
-        let keys = Store::open(world, settings).await.unwrap().keys;
+        (engine, Store::open(world, settings).await.unwrap().keys)
+    }
+
+    async fn put(keys: &UserKeys) -> Revision {
         let put = PutOp {
             key: Key::new("a").unwrap(),
             value: PutValue::Set("v".into()),
             lease: PutLease::Set(LeaseId::NONE),
             return_previous: false,
         };
-        let put = Txn::only(Op::Put(put));
-        keys.txn(put.clone()).await.unwrap();
-        let replaced_at = keys.txn(put).await.unwrap().revision;
-        let events = keys.events(replaced_at, &KeyRange::all()).await.unwrap().events;
+        keys.txn(Txn::only(Op::Put(put))).await.unwrap().revision
+    }
+
+    #[tokio::test]
+    async fn who_looks_up_several_events_is_told_what_is_not_about_one_of_them() {
+        let (engine, keys) = store().await;
+        put(&keys).await;
+        let events = keys.events(put(&keys).await, &KeyRange::all()).await.unwrap().events;
         let history = PartitionHistory::new(keys);
         engine.script_reads([ReadFault::Corrupt]);
         assert_eq!(history.look_up(&events).await, None);
         engine.inject(FaultRates { read_unavailable: 1000, ..FaultRates::default() }, 1);
         assert!(matches!(history.look_up(&events).await, Some(HistoryError::Unavailable(_))));
+    }
+
+    #[tokio::test]
+    async fn a_hundred_streams_ask_the_engine_as_often_as_one_for_the_values_before() {
+        let reads = async |streams: usize| {
+            let (engine, keys) = store().await;
+            put(&keys).await;
+            let (hub, history) = (hub_of(&keys), Arc::new(PartitionHistory::new(keys.clone())));
+            let mut sessions =
+                Vec::from_iter((0..streams).map(|_| Session::new(hub.clone(), history.clone())));
+            let request = Request {
+                range: KeyRange::all(),
+                start: None,
+                id: None,
+                filter: Filter::default(),
+                previous: true,
+                progress: false,
+            };
+            sessions.iter_mut().for_each(|session| _ = session.watch(request.clone()).unwrap());
+            for _ in 0..20 {
+                put(&keys).await;
+            }
+            // Each read lets all others run, and is counted.
+            engine.inject(FaultRates { delayed: 1000, ..FaultRates::default() }, 1);
+            for update in join_all(sessions.iter_mut().map(Session::next)).await {
+                let Ok(Update::Events { events, .. }) = update else { panic!("{update:?}") };
+                assert_eq!(events.iter().filter(|(_, previous)| previous.is_some()).count(), 20);
+            }
+            engine.counts().delayed
+        };
+        assert_eq!(reads(100).await, reads(1).await);
     }
 }
