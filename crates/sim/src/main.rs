@@ -35,7 +35,7 @@ struct Args {
     /// The first of them; drawn when it is not given
     #[arg(long)]
     first: Option<u64>,
-    /// Play one run in so many a second time, which has to take the same steps
+    /// Play the first run of so many a second time, which has to take the same steps
     #[arg(long, value_name = "RUNS", default_value = "10")]
     repeat_every: NonZeroU64,
     /// Print what happened
@@ -123,7 +123,7 @@ fn play(runs: impl Iterator<Item = (u64, Options)>, repeat_every: NonZeroU64) ->
             println!("{}", wrong(&report, &options, violation));
             return ExitCode::FAILURE;
         }
-        if count % repeat_every == 0 && run(seed, options).fingerprint != report.fingerprint {
+        if (count - 1) % repeat_every == 0 && run(seed, options).fingerprint != report.fingerprint {
             println!("{}", wrong(&report, &options, NOT_REPEATED));
             return ExitCode::FAILURE;
         }
