@@ -78,7 +78,7 @@ impl Shared {
     }
 
     /// Has these events keep what they replaced, with one read of the engine for those that nobody else is reading, and more
-    /// only where these do not bring theirs. What is gone or damaged is left to [`Shared::previous`], which says so.
+    /// only where these get no answer. What is gone or damaged is left to [`Shared::previous`], which says so.
     pub(crate) async fn look_up_previous(&self, events: &[Arc<Event>]) -> Result<(), ReadFailure> {
         let replacing = events.iter().filter(|event| !event.change.previous.is_none());
         let mut missing = Vec::from_iter(
@@ -91,8 +91,8 @@ impl Shared {
         while !missing.is_empty() && self.clock.now() < deadline {
             let (claim, awaited) = self.previous.claims.claim(missing);
             self.read_previous(&claim.missing).await?;
-            // Nobody is to wait for one who waits.
-            drop(claim);
+            // At once: nobody is to wait for one who waits.
+            claim.answered();
             missing = awaited.left(self.clock.as_ref(), deadline).await;
         }
         self.read_previous(&missing).await

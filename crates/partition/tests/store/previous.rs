@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use base::ManualClock;
 use engine::fault::ReadFault;
+use engine::{Batch, Engine};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use model::{Event, KeyRange};
 use partition::ReadFailure;
 
-use crate::common::{Machine, forgetful};
+use crate::common::{Machine, forgetful, space};
 use crate::steps::counting_reads;
 
 /// As it is counted: a snapshot, and the records.
@@ -90,6 +91,17 @@ async fn the_failure_of_one_is_not_that_of_the_others() {
     assert!(matches!(keys.look_up_previous(&events).await, Err(ReadFailure::Unavailable(_))));
     other.await.unwrap();
     assert!(all_keep_it(&events));
+}
+
+#[tokio::test]
+async fn that_it_is_gone_is_an_answer_for_all() {
+    let (machine, _clock, events) = replaced(2).await;
+    let mut loss = Batch::new();
+    loss.delete(space().object_key(b"k0", events[0].change.previous));
+    machine.engine.commit(loss).await.unwrap();
+    let all = try_join_all((0..10).map(|_| machine.store.keys.look_up_previous(&events)));
+    assert_eq!(counting_reads(&machine, all).await, (Ok(vec![(); 10]), ONE_READ));
+    assert!(matches!(machine.store.keys.previous(&events[0]).await, Err(ReadFailure::Corrupt(_))));
 }
 
 /// It may wait for a region that is down, of which the others need nothing.
