@@ -138,7 +138,10 @@ impl Shared {
         };
         let begun = self.config.clock.now();
         let error = match tries.run_once(txn.commit(self.reached(deadline))).await {
-            Ok(Ok(())) => return Outcome::Committed,
+            Ok(Ok(committed_at)) => {
+                self.recent.note(begun, &committed_at);
+                return Outcome::Committed;
+            }
             Ok(Err(error)) => error,
             Err(_) => {
                 self.took_too_long(tries, begun).await;

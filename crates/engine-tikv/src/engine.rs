@@ -251,10 +251,21 @@ impl Engine for TikvEngine {
     }
 }
 
+/// Most were written long ago, so that a recent snapshot has them, for which PD is not asked (ADR 0058).
 async fn get_unchanging(
     shared: Arc<Shared>,
     keys: Vec<Bytes>,
     lane: Lane,
 ) -> Result<Vec<Option<Bytes>>, ReadError> {
-    TikvSnapshot::present(shared).await?.get_unchanging(&keys, lane).await
+    let mut values = match TikvSnapshot::recent(&shared) {
+        Some(recent) => recent.values_of(&keys, lane).await?,
+        None => vec![None; keys.len()],
+    };
+    let (missing, places): (Vec<_>, Vec<_>) =
+        keys.into_iter().zip(&mut values).filter(|(_, value)| value.is_none()).unzip();
+    if !missing.is_empty() {
+        let found = TikvSnapshot::present(shared).await?.get_unchanging(&missing, lane).await?;
+        places.into_iter().zip(found).for_each(|(place, value)| *place = value);
+    }
+    Ok(values)
 }

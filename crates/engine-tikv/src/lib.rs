@@ -31,6 +31,7 @@ mod portion;
 mod prepared;
 mod read;
 mod readers;
+mod recent;
 mod region_map;
 mod regions;
 mod retention;

@@ -51,6 +51,8 @@ pub(crate) const BUNDLE_PARTS_MAX: usize = 128;
 pub(crate) const GATHERED_KEYS_MAX: usize = 128;
 /// A read of more keys in one region is worth a call of its own.
 pub(crate) const SMALL_READ_KEYS_MAX: usize = 16;
+/// What reads that share a request may be expected to bring.
+pub(crate) const MERGED_BYTES_MAX: usize = 256 << 10;
 /// A stream that has brought a larger answer is closed.
 pub(crate) const KEPT_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Messages of one transaction that are under way.
@@ -69,6 +71,8 @@ pub(crate) const WAKINGS_MAX: usize = 16;
 pub(crate) const WAKE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Until then a lock is left to its owner: far longer than a commit takes, and shorter than a dead owner's lease.
 pub(crate) const YOUNG_LOCK_AGE_MAX: Duration = Duration::from_millis(500);
+/// Records that never change are looked for at a timestamp of this age at most. A server asks for one twice a second anyway.
+pub(crate) const RECENT_AGE_MAX: Duration = Duration::from_secs(1);
 /// A timestamp that was asked for ahead of its batch is used for so long: locks age from it.
 pub(crate) const PREPARED_AGE_MAX: Duration = Duration::from_millis(100);
 /// So many of these are kept. Those whose batches never come stay until then.

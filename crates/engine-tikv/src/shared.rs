@@ -16,6 +16,7 @@ use crate::pd::Pd;
 use crate::portion::Portion;
 use crate::prepared::Prepared;
 use crate::readers::Readers;
+use crate::recent::Recent;
 use crate::regions::Regions;
 use crate::retry::Tries;
 use crate::together::Together;
@@ -33,6 +34,7 @@ pub(crate) struct Shared {
     pub(crate) bulk: BulkTurns,
     /// Those that ask PD for the time.
     time: Together<Timestamp>,
+    pub(crate) recent: Recent,
     pub(crate) regions: Regions,
     pub(crate) portion: Portion,
     pub(crate) unreached: Unreached,
@@ -56,6 +58,7 @@ impl Shared {
             readers: Readers::new(),
             bulk: BulkTurns::new(),
             time: Together::default(),
+            recent: Recent::default(),
             regions: Regions::default(),
             portion: Portion::default(),
             unreached: Unreached::default(),
@@ -156,7 +159,10 @@ impl Shared {
         loop {
             let (client, begun) = (self.client.now(), self.config.clock.now());
             let reason = match tries.run_once(client.current_timestamp()).await {
-                Ok(Ok(timestamp)) => return Ok(timestamp),
+                Ok(Ok(timestamp)) => {
+                    self.recent.note(begun, &timestamp);
+                    return Ok(timestamp);
+                }
                 Ok(Err(error)) => text(&error),
                 Err(_) => {
                     self.took_too_long(&tries, begun).await;

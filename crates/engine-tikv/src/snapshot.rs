@@ -29,6 +29,12 @@ impl TikvSnapshot {
         Ok(TikvSnapshot { shared, at, retention: Arc::default() })
     }
 
+    /// Of what was committed a moment ago, unless PD has not been asked [lately](crate::recent).
+    pub(crate) fn recent(shared: &Arc<Shared>) -> Option<TikvSnapshot> {
+        let at = shared.recent.at(shared.config.clock.now())?;
+        Some(TikvSnapshot { shared: shared.clone(), at, retention: Arc::default() })
+    }
+
     /// Whether what was just read is all that there was.
     async fn confirm(&self) -> Result<(), ReadError> {
         self.retention.confirm(&self.shared, &self.at).await
@@ -48,7 +54,12 @@ impl TikvSnapshot {
         Ok(values)
     }
 
-    async fn values_of(&self, keys: &[Bytes], lane: Lane) -> Result<Vec<Option<Bytes>>, ReadError> {
+    /// Not [confirmed](TikvSnapshot::confirm).
+    pub(crate) async fn values_of(
+        &self,
+        keys: &[Bytes],
+        lane: Lane,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
         let mut wanted = keys.to_vec();
         wanted.sort();
         wanted.dedup();

@@ -211,9 +211,9 @@ impl Transaction {
         self.is_commit_sent
     }
 
-    /// `Ok`: the store of the primary key has said that it is committed, after those of all keys had said that they are locked.
+    /// `Ok`, with its commit timestamp: the store of the primary key has said that it is committed, after those of all keys had said that they are locked.
     /// After an error it may be committed too; but not where it is `overdue` before all are locked. The caller limits the time.
-    pub(crate) async fn commit(&mut self, overdue: impl Future<Output = ()>) -> Result<(), Error> {
+    pub(crate) async fn commit(&mut self, overdue: impl Future<Output = ()>) -> Result<Timestamp, Error> {
         tokio::select! {
             biased;
             locked = self.prewrite() => locked?,
@@ -236,7 +236,7 @@ impl Transaction {
         {
             let _ = timeout(SECONDARIES_TIME_MAX, ended).await;
         }
-        Ok(())
+        Ok(numbered(commit_version))
     }
 
     /// What is given up before a request is late has not found out whether a leader hangs. The next batch may need the primary key's at once.

@@ -41,9 +41,11 @@ pub trait Engine: Send + Sync + 'static {
     /// may fail from then on.
     async fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError>;
 
-    /// The values of `keys`, in their order, each as of a moment of its own between the call and its end. For records that
-    /// never change, of which a snapshot shows no more and costs more than they do. The caller bounds the number of keys and
-    /// the size of their values.
+    /// The values of `keys`, in their order, each as of a moment of its own. For records that never change, of which a snapshot
+    /// shows no more and costs more than they do. The caller bounds the number of keys and the size of their values.
+    ///
+    /// One that is absent was so between the call and its end. One that is found may have been deleted a moment
+    /// before the call; not by a batch that this engine has acknowledged, or that one of its snapshots has shown.
     ///
     /// The values may share memory with one another, of up to twice their size: who keeps a few of many for long copies them.
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {

@@ -9,7 +9,9 @@ use futures_util::future::join_all;
 use super::cluster::{Cluster, batch_of, values};
 use crate::Config;
 use crate::TikvEngine;
-use crate::limits::{KEPT_ANSWER_BYTES_MAX, PART_BYTES_MAX, SINGLE_ASKS_MAX};
+use crate::limits::{
+    KEPT_ANSWER_BYTES_MAX, MERGED_BYTES_MAX, PART_BYTES_MAX, SINGLE_ASKS_MAX, SMALL_READ_KEYS_MAX,
+};
 use crate::transaction::{Lane, Mutations};
 
 const REGIONS: usize = 12;
@@ -213,6 +215,62 @@ async fn reads_of_different_callers_share_a_message_and_none_waits_for_one_that_
     }
     assert_eq!(cluster.calls("BatchCommands").await, STORES);
     assert!(cluster.calls("KvBatchGet").await <= REGIONS as u64, "one was asked for again");
+}
+
+/// A store with twenty keys in one region, each of which has its own name for a value so many times; and a reader that has seen them.
+async fn neighbours(times: usize) -> (Cluster, Vec<Bytes>, TikvEngine) {
+    let cluster = Cluster::with_faults();
+    let keys = Vec::from_iter((0..20).map(|number| cluster.key(&format!("k{number:02}"))));
+    let (engine, mut batch) = (new_reader(&cluster, cluster.config()).await, Batch::new());
+    keys.iter().for_each(|key| batch.put(key.clone(), key.repeat(times)));
+    engine.commit(batch).await.unwrap();
+    for _ in 0..5 {
+        requests_for_each(&cluster, &engine, &keys).await;
+    }
+    (cluster, keys, engine)
+}
+
+/// How many requests it takes when each key is read by another caller.
+async fn requests_for_each(cluster: &Cluster, engine: &TikvEngine, keys: &[Bytes]) -> u64 {
+    let (now, before) = (engine.shared().timestamp().await.unwrap(), cluster.calls("KvBatchGet").await);
+    let read = async |key: &[Bytes]| {
+        let records = engine.shared().read_keys(&now, key, Lane::Normal).await.ok().unwrap();
+        assert!(records.len() == 1 && records[0].0 == key[0] && records[0].1.ends_with(&key[0]));
+    };
+    join_all(keys.chunks(1).map(read)).await;
+    cluster.calls("KvBatchGet").await - before
+}
+
+#[tokio::test]
+async fn those_of_one_region_share_a_request_unless_their_values_are_large() {
+    let (cluster, keys, engine) = neighbours(1).await;
+    assert_eq!(requests_for_each(&cluster, &engine, &keys).await, 2);
+    let (cluster, keys, engine) = neighbours(MERGED_BYTES_MAX / keys[0].len()).await;
+    assert_eq!(requests_for_each(&cluster, &engine, &keys[..4]).await, 4);
+}
+
+#[tokio::test]
+async fn each_of_a_shared_request_has_its_value_whatever_that_meets() {
+    let (cluster, keys, engine) = neighbours(1).await;
+    for fault in ["notleader", "epoch", "busy", "lose"] {
+        cluster.inject("KvBatchGet", fault, &keys[0], 1).await;
+        assert!(requests_for_each(&cluster, &engine, &keys[..SMALL_READ_KEYS_MAX]).await > 1, "{fault}");
+    }
+}
+
+#[tokio::test]
+async fn a_key_of_it_that_is_locked_is_not_taken_for_absent() {
+    let (cluster, mut keys, engine) = neighbours(1).await;
+    let (slot, locked) = (cluster.key("a"), cluster.key("k"));
+    cluster.split(&locked).await;
+    requests_for_each(&cluster, &engine, &keys).await;
+    cluster.inject("KvCommit", "refuse", &locked, 1_000).await;
+    let mut batch = batch_of(&slot, &[]);
+    batch.put(locked.clone(), locked.clone());
+    engine.commit(batch).await.unwrap();
+    cluster.admin("/clear").await;
+    keys[0] = locked;
+    assert!(requests_for_each(&cluster, &engine, &keys[..4]).await > 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]

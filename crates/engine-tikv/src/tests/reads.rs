@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use base::ManualClock;
 use bytes::Bytes;
 use engine::{Batch, Direction, Engine, KeySpan, Scan};
 use futures_util::FutureExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of, values};
 use crate::Config;
-use crate::limits::REQUEST_TIME_MAX;
+use crate::limits::{RECENT_AGE_MAX, REQUEST_TIME_MAX};
 
 const RECORDS: usize = 3_000;
 
@@ -270,4 +271,27 @@ async fn a_read_that_is_not_polled_holds_up_no_commit() {
         engine.commit(batch_of(&cluster.key(&format!("slot/{read}")), &[])).await.unwrap();
         assert_eq!(engine.shared().client.made_at(), connected_at, "behind {read} it has tried in vain");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pd_is_asked_for_no_record_that_never_changes_unless_that_is_young_or_it_was_not_asked_lately() {
+    let (cluster, clock) = (Cluster::with_faults(), Arc::new(ManualClock::default()));
+    let engine = cluster.connect_with(Config { clock: clock.clone(), ..cluster.config() }).await;
+    let (other, [own, young, absent]) = (cluster.connect().await, [0, 1, 2].map(|it| key(&cluster, it)));
+    // Which are found, and whether PD was asked.
+    let read = async |keys: &[&Bytes]| {
+        cluster.admin("/clear").await;
+        let values = engine.get_many(&Vec::from_iter(keys.iter().copied().cloned())).await.unwrap();
+        (Vec::from_iter(values.iter().map(Option::is_some)), cluster.calls("Tso").await > 0)
+    };
+    engine.commit(batch_of(&own, &[])).await.unwrap();
+    other.commit(batch_of(&young, &[])).await.unwrap();
+    assert_eq!(read(&[&own]).await, (vec![true], false));
+    assert_eq!(read(&[&young, &own, &absent]).await, (vec![true, true, false], true));
+    assert_eq!(read(&[&young]).await, (vec![true], false));
+    let mut deletion = Batch::new();
+    deletion.delete(young.clone());
+    other.commit(deletion).await.unwrap();
+    clock.advance(2 * RECENT_AGE_MAX);
+    assert_eq!(read(&[&young]).await, (vec![false], true));
 }

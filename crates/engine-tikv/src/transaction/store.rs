@@ -3,6 +3,7 @@
 //! A stream has one message under way, and is used again only when all of that was answered: so no answer can be taken for that of
 //! another message.
 
+mod merging;
 mod reads;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
+use self::merging::ValueSize;
 use self::reads::Gathering;
 use super::messages::{Answers, BatchRollbackRequest, Commands, GetRequest, Step};
 use super::responses::{PlainResponse, Response};
@@ -34,6 +36,7 @@ pub(super) struct Store {
     turns: Semaphore,
     /// The reads that others can still join.
     gathering: Mutex<Option<Gathering>>,
+    value_size: ValueSize,
 }
 
 /// It is cancelled when this is dropped.
@@ -62,6 +65,7 @@ impl Store {
             client,
             idle: Mutex::default(),
             gathering: Mutex::default(),
+            value_size: ValueSize::new(),
             turns: Semaphore::new(STORE_STREAMS_MAX),
         }
     }

@@ -1,6 +1,6 @@
 //! Small reads that come at the same moment share a message, whoever they are of (ADR 0038).
 //!
-//! Each is answered when its own response has come, so a region that hangs holds up no other. Whatever else goes wrong with the
+//! Each is answered when the response of its region has come, so a region that hangs holds up no other. Whatever else goes wrong with the
 //! message, each read then makes a call of its own.
 
 use std::sync::Arc;
@@ -12,11 +12,10 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Store;
+use super::merging::{Read, merged};
 use crate::limits::{GATHERED_KEYS_MAX, READ_TIME_MAX, SMALL_READ_KEYS_MAX};
 use crate::transaction::messages::BatchGetRequest;
 use crate::transaction::responses::{BatchGetResponse, Response};
-
-type Read = (BatchGetRequest, oneshot::Sender<Response>);
 
 /// A message that is not sent yet.
 pub(super) struct Gathering {
@@ -85,18 +84,18 @@ impl Store {
     }
 
     async fn read_together(&self, reads: Vec<Read>) -> Result<(), Status> {
-        let mut responses = vec![None; reads.len()];
-        let (requests, mut callers): (Vec<_>, Vec<_>) =
-            reads.into_iter().map(|(request, caller)| (request, Some(caller))).unzip();
+        let (requests, mut callers) = merged(reads, self.value_size.keys_max());
+        let (mut responses, mut largest) = (vec![None; requests.len()], 0);
         let hand_out = |responses: &mut [Option<Response>]| {
-            for (response, caller) in responses.iter_mut().zip(&mut callers) {
-                if let Some(response) = response
-                    && let Some(caller) = caller.take()
-                {
-                    drop(caller.send(std::mem::take(response)));
+            for (response, callers) in responses.iter_mut().zip(&mut callers) {
+                if let Some(response) = response {
+                    largest = response.records.iter().map(|(_, value)| value.len()).fold(largest, usize::max);
+                    std::mem::take(callers).answer(std::mem::take(response));
                 }
             }
         };
-        self.exchange(requests, &mut responses, hand_out).await
+        self.exchange(requests, &mut responses, hand_out).await?;
+        self.value_size.seen(largest);
+        Ok(())
     }
 }
