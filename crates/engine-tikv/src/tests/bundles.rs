@@ -264,11 +264,11 @@ async fn a_key_of_it_that_is_locked_is_not_taken_for_absent() {
     let (slot, locked) = (cluster.key("a"), cluster.key("k"));
     cluster.split(&locked).await;
     requests_for_each(&cluster, &engine, &keys).await;
-    cluster.inject("KvCommit", "refuse", &locked, 1_000).await;
+    // To the end: only a reader takes the lock away.
+    cluster.inject("KvCommit", "refuse", &locked, 1_000_000).await;
     let mut batch = batch_of(&slot, &[]);
     batch.put(locked.clone(), locked.clone());
     engine.commit(batch).await.unwrap();
-    cluster.admin("/clear").await;
     keys[0] = locked;
     assert!(requests_for_each(&cluster, &engine, &keys[..4]).await > 4);
 }
