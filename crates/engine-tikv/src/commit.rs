@@ -158,7 +158,8 @@ impl Shared {
             }
             Refusal::Exists(_) | Refusal::Conflict => {
                 self.roll_back(&txn).await;
-                self.taken(batch).await.unwrap_or_else(|| Outcome::NotApplied(Cause::Other(text(&error))))
+                let taken = Box::pin(self.unless_refused(batch, deadline, self.taken(batch))).await.flatten();
+                taken.unwrap_or_else(|| Outcome::NotApplied(Cause::Other(text(&error))))
             }
             Refusal::Unclear => Box::pin(self.settle(primary, &txn, cause(&error))).await,
         }
@@ -244,11 +245,21 @@ impl Shared {
     async fn clear_the_way(&self, batch: &Batch, deadline: Option<Duration>) {
         let mut keys = keys(batch);
         keys.sort_unstable();
+        self.unless_refused(batch, deadline, self.clear_orphans(keys.into_iter().map(alone).collect())).await;
+    }
+
+    /// Does `work` between two tries of a batch, and leaves it undone once the next try would be refused.
+    async fn unless_refused<T>(
+        &self,
+        batch: &Batch,
+        deadline: Option<Duration>,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             biased;
-            _ = self.transactions.unavailable().wait_for(|spans| batch.needs(spans)), if batch.is_impatient => {}
-            () = self.reached(deadline) => {}
-            () = self.clear_orphans(keys.into_iter().map(alone).collect()) => {}
+            _ = self.transactions.unavailable().wait_for(|spans| batch.needs(spans)), if batch.is_impatient => None,
+            () = self.reached(deadline) => None,
+            done = work => Some(done),
         }
     }
 

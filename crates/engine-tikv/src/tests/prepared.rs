@@ -5,12 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ManualClock;
+use bytes::Bytes;
 use engine::{CommitError, Engine};
 use tikv_client::TimestampExt;
 
 use super::cluster::{Cluster, batch_of, values};
-use crate::Config;
 use crate::transaction::Mutations;
+use crate::{Config, TikvEngine};
+
+/// The next transaction with this slot begins at the present, however late it comes.
+pub(super) async fn prepare_for_long(engine: &TikvEngine, slot: &Bytes) {
+    let shared = engine.shared();
+    let (start, young_for_long) =
+        (shared.timestamp().await.ok(), shared.config.clock.now() + Duration::from_secs(3600));
+    shared.prepared.put(slot.clone(), young_for_long, Box::pin(ready(start)));
+}
 
 #[tokio::test]
 async fn the_first_try_has_the_timestamp_that_was_asked_for_ahead_and_the_next_a_new_one() {
@@ -31,12 +40,9 @@ async fn the_first_try_has_the_timestamp_that_was_asked_for_ahead_and_the_next_a
 async fn what_was_written_since_is_overwritten_and_a_slot_that_was_taken_since_is_not() {
     let cluster = Cluster::start();
     let engine = cluster.connect().await;
-    let (shared, [taken, free, record]) =
-        (engine.shared(), ["taken", "free", "record"].map(|name| cluster.key(name)));
+    let [taken, free, record] = ["taken", "free", "record"].map(|name| cluster.key(name));
     for slot in [&taken, &free] {
-        let (start, young_for_long) =
-            (shared.timestamp().await.ok(), shared.config.clock.now() + Duration::from_secs(3600));
-        shared.prepared.put(slot.clone(), young_for_long, Box::pin(ready(start)));
+        prepare_for_long(&engine, slot).await;
     }
     cluster.connect().await.commit(batch_of(&taken, &[(&record, "of another")])).await.unwrap();
 

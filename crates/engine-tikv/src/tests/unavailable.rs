@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 
 use super::cluster::{Cluster, batch_of, values};
 use super::left_locks::leave_uncommitted;
+use super::prepared::prepare_for_long;
 use crate::limits::{LONG_READS_BYTES_MAX, LOOKING_COMMITS_MAX, PROBATION_ANSWERS, REQUEST_TIME_MAX};
 use crate::transaction::{Mutations, OVERDUE};
 use crate::unavailable::{Access, UNAVAILABLE};
@@ -361,6 +362,19 @@ async fn a_rollback_waits_for_no_region_that_is_found_meanwhile() {
     let keys = [second];
     let (rolled_back, _) = tokio::join!(txn.roll_back(), engine.get_impatiently(&keys));
     rolled_back.unwrap();
+}
+
+/// As a commit that several partitions share, with the log of one of them there.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_has_met_a_conflict_does_not_wait_to_read_its_slot_in_such_a_region() {
+    let cluster = Cluster::with_faults();
+    let ([slot, well, down, _], engine) = (regions(&cluster).await, cluster.connect().await);
+    prepare_for_long(&engine, &slot).await;
+    engine.commit(batch_of(&cluster.key("c"), &[(&well, "newer")])).await.unwrap();
+    take_down(&cluster, &down, "stall").await;
+    let mut batch = impatient(&slot, &[&well]);
+    batch.insert(down, "another slot");
+    assert_eq!(engine.commit(batch).await, Err(CommitError::Unavailable(UNAVAILABLE.to_owned())));
 }
 
 /// As that of leases, behind which a heartbeat has to be in time.
