@@ -123,6 +123,13 @@ impl Cluster {
         }
     }
 
+    /// Has a region answer reads, and no write, until `/clear`.
+    pub fn stall_writes(&self, region: &str) {
+        for method in ["KvPrewrite", "KvBatchRollback"] {
+            self.admin(&format!("/inject?method={method}&kind=stall&count=1000000&region={region}"));
+        }
+    }
+
     /// Has a region of its own for the logs of all partitions with keys, and for the keys. Returns its number.
     pub fn region_of_keys(&self) -> String {
         self.region_from_log(1)
@@ -138,6 +145,13 @@ impl Cluster {
         self.region_of_keys();
         self.region_from_log(2);
         self.region_of_keys()
+    }
+
+    /// Has a region of its own for the records about the store, which lie before all logs. Returns its number.
+    pub fn region_of_meta(&self) -> String {
+        self.split_at(&[1]);
+        self.split_at(&[2]);
+        self.split_at(&[1])
     }
 
     /// Has a region of its own for leases and alarms, which lie behind everything else. Returns its number.

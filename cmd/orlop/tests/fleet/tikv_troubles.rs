@@ -206,9 +206,7 @@ async fn a_leader_outlives_a_region_of_the_leases_that_takes_no_writes() {
     let (channel, term) = (other.connect().await, leader.status().await.raft_term);
     let grant =
         async |id| LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl: 600, id }).await;
-    for method in ["KvPrewrite", "KvBatchRollback"] {
-        cluster.admin(&format!("/inject?method={method}&kind=stall&count=1000000&region={region}"));
-    }
+    cluster.stall_writes(&region);
     // Each try lasts for most of a lease.
     grant(1).await.unwrap_err();
     put(&channel, "key", "1").await.unwrap();
@@ -217,4 +215,38 @@ async fn a_leader_outlives_a_region_of_the_leases_that_takes_no_writes() {
     cluster.admin("/clear");
     while grant(0).await.is_err() {}
     assert_eq!(other.status().await.raft_term, term);
+}
+
+/// Nobody could take its place: that is a write there too.
+#[tokio::test(flavor = "multi_thread")]
+async fn and_one_of_the_records_about_the_store_when_it_compacts() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_meta();
+    let [leader] = members_with(&cluster, ["a"], &[STEADY]).await;
+    let (channel, term) = (leader.connect().await, leader.status().await.raft_term);
+    let revision = put(&channel, "key", "1").await.unwrap();
+    let compact = async || {
+        KvClient::new(channel.clone()).compact(CompactionRequest { revision, physical: false }).await
+    };
+    cluster.stall_writes(&region);
+    // It times out after a lease and 5 s.
+    compact().await.unwrap_err();
+    assert_eq!(get(&channel, "key").await.as_deref(), Some("1"));
+    cluster.admin("/clear");
+    while compact().await.is_err_and(|error| !error.message().contains("compacted")) {}
+    assert_eq!(leader.status().await.raft_term, term);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn or_trims_its_log() {
+    let cluster = Cluster::with_faults();
+    let region = cluster.region_of_meta();
+    let [mut leader] = members_with(&cluster, ["a"], &[STEADY]).await;
+    let mut leases = LeaseClient::new(leader.connect().await);
+    cluster.stall_writes(&region);
+    // A slot for each, which are enough for a trim. One of them waits for that, which must take less than a request may.
+    for _ in 0..1300 {
+        leases.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).await.unwrap();
+    }
+    leader.program.log_line("is not trimmed yet");
 }

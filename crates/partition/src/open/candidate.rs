@@ -378,6 +378,7 @@ impl Candidate {
             space: opening.settings.space.clone(),
             log: system_log,
             trail,
+            trim_from: Duration::ZERO,
             leadership,
             heartbeat,
             commands: changes,

@@ -23,8 +23,10 @@ use crate::log_writer::{AppendError, LogWriter};
 
 /// A batch takes at most this many changes.
 const BATCH_CHANGES_MAX: usize = 4096;
-/// A record with leases or alarms that leaves no time for a heartbeat is tried so often, each time behind one: by default for some 4 s together.
-const LEASE_RECORD_TRIES_MAX: usize = 3;
+/// A record with changes that leaves no time for a heartbeat is tried so often, each time behind one: by default for some 4 s together.
+const RECORD_TRIES_MAX: usize = 3;
+/// Behind a trim that has left no time for one, none is tried for so long: all changes wait for it.
+const TRIM_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// A change that the sequencer is asked to make, and whom to tell how that went.
 pub(crate) type Command = (SystemChange, Answer);
@@ -36,6 +38,8 @@ pub(crate) struct SystemSequencer {
     pub(crate) space: KeySpace,
     pub(crate) log: LogWriter,
     pub(crate) trail: Trail,
+    /// The log is not trimmed before then.
+    pub(crate) trim_from: Duration,
     pub(crate) leadership: Leadership,
     /// None where there are no others.
     pub(crate) heartbeat: Option<Heartbeat>,
@@ -62,6 +66,11 @@ impl Round {
         Round { beat: true, ..Round::default() }
     }
 
+    /// Whether its record is nothing but a slot, and so needs no region but that of the heartbeats.
+    fn is_slot_alone(&self) -> bool {
+        self.changes.is_empty() && self.trim.is_none()
+    }
+
     fn grants(&self) -> bool {
         self.changes.iter().any(is_grant)
     }
@@ -71,7 +80,7 @@ fn is_grant(change: &SystemChange) -> bool {
     matches!(change, SystemChange::LeaseGranted(..))
 }
 
-/// Whether it is one of leases or alarms, whose records lie far from the log.
+/// Whether it is one of leases or alarms, whose records lie behind all others. That of a compaction lies before them.
 fn is_of_tables(change: &SystemChange) -> bool {
     !matches!(change, SystemChange::Compacted(_))
 }
@@ -155,8 +164,11 @@ impl SystemSequencer {
                 }
                 Err(AppendError::Refused(reason)) if deadline.is_some() => {
                     tries += 1;
-                    if tries == LEASE_RECORD_TRIES_MAX {
-                        round = self.refuse(round, is_of_tables, &SystemFailure::Unavailable(reason));
+                    if tries % RECORD_TRIES_MAX == 0 {
+                        // A compaction has tries of its own then: it is rare, and would hardly ever come without leases.
+                        let only_compacts = !round.changes.iter().any(is_of_tables);
+                        let is_late = |change: &_| only_compacts || is_of_tables(change);
+                        round = self.refuse(round, is_late, &SystemFailure::Unavailable(reason));
                     }
                     if let Err(error) = self.append(&Round::heartbeat(), None).await {
                         break Err(error);
@@ -171,15 +183,20 @@ impl SystemSequencer {
         if is_taken { self.trim().await } else { Ok(()) }
     }
 
-    /// Until when the record of a round may be tried: the lead must not be lost over the region of leases and alarms (ADR 0056).
+    /// Until when the record of a round may be tried: the lead must not be lost over another region than that of the log (ADR 0056).
     fn deadline_of(&self, round: &Round) -> Option<Duration> {
-        let heartbeat = self.heartbeat.as_ref().filter(|_| round.changes.iter().any(is_of_tables))?;
+        let heartbeat = self.heartbeat.as_ref().filter(|_| !round.is_slot_alone())?;
         let now = self.log.now();
         Some(now + heartbeat.time_for_others(self.leadership.time_left(now))?)
     }
 
     /// Fails the changes of a round that are meant, and evaluates the others anew.
-    fn refuse(&self, round: Round, is_meant: fn(&SystemChange) -> bool, failure: &SystemFailure) -> Round {
+    fn refuse(
+        &self,
+        round: Round,
+        is_meant: impl Fn(&SystemChange) -> bool,
+        failure: &SystemFailure,
+    ) -> Round {
         let commands = round.answers.into_iter().map(|(change, answer, _)| (change, answer));
         let (refused, rest): (Vec<_>, Vec<_>) = commands.partition(|(change, _)| is_meant(change));
         for (_, answer) in refused {
@@ -270,7 +287,7 @@ impl SystemSequencer {
         let records = || Batch { writes: writes_of(round, space), class, time_max, is_impatient: false };
         let appended = self.log.append_batch(self.revision(), body, records).await;
         if let Some(heartbeat) = &mut self.heartbeat {
-            heartbeat.ended(appended.is_ok(), round.changes.is_empty() && round.trim.is_none());
+            heartbeat.ended(appended.is_ok(), round.is_slot_alone());
         }
         // Also of one that was refused: an owner that is refused as slowly is not to blame.
         self.leadership.note_record(self.log.now().saturating_sub(since));
@@ -286,14 +303,22 @@ impl SystemSequencer {
     }
 
     /// Lets old slots go, with a slot of its own: without that fence one who slept would set back how far the next leader has trimmed,
-    /// and the gap would look like damage. What the engine does not take is tried again after the next change.
+    /// and the gap would look like damage. What the engine does not take is tried again after a later record.
     async fn trim(&mut self) -> Result<(), Failure> {
+        if self.log.now() < self.trim_from {
+            return Ok(());
+        }
         let Some(trim @ Trim { through, .. }) = self.trail.trim() else { return Ok(()) };
         let round = Round { trim: Some(trim), ..Round::heartbeat() };
-        let outcome = self.append(&round, None).await;
+        let deadline = self.deadline_of(&round);
+        let mut outcome = self.append(&round, deadline).await;
         match &outcome {
             Ok(()) => self.trail.trimmed(through),
             Err(error) => warn!(?error, "the system partition's log is not trimmed yet"),
+        }
+        if let (Err(AppendError::Refused(_)), Some(_)) = (&outcome, deadline) {
+            self.trim_from = self.log.now() + TRIM_AGAIN_AFTER;
+            outcome = self.append(&Round::heartbeat(), None).await;
         }
         self.settle(round, outcome)
     }
