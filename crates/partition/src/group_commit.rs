@@ -13,6 +13,7 @@ mod tests;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use base::{Clock, OthersFirst, PlantedBug, before, is_planted};
@@ -51,6 +52,8 @@ pub(crate) struct GroupCommit {
     turns: Semaphore,
     /// The group that was begun last. Locked to join it, or to begin the next one.
     newest: Mutex<Option<Gathering>>,
+    /// See [`GroupCommit::shared_batches`].
+    shared_batches: AtomicU64,
 }
 
 /// What became of a batch.
@@ -86,7 +89,13 @@ impl GroupCommit {
         let GroupLimits { above_per_sec, commits_at_once, bytes_max, unshared_time } = limits;
         let policy = Mutex::new(Policy::new(above_per_sec, unshared_time));
         let turns = Semaphore::new(commits_at_once);
-        GroupCommit { engine, clock, bytes_max, policy, turns, newest: Mutex::default() }
+        let (newest, shared_batches) = Default::default();
+        GroupCommit { engine, clock, bytes_max, policy, turns, newest, shared_batches }
+    }
+
+    /// How many batches were given to the engine together with others, whatever became of them.
+    pub(crate) fn shared_batches(&self) -> u64 {
+        self.shared_batches.load(Ordering::Relaxed)
     }
 
     /// Commits a sequencer's batch, which is impatient and has no time of its own, by itself or with others.
@@ -108,7 +117,8 @@ impl GroupCommit {
         }
     }
 
-    async fn commit_now(&self, batch: Batch) -> Result<(), CommitError> {
+    /// Commits a batch without a wait for others. When that fails or is slow, none is shared for a while.
+    pub(crate) async fn commit_now(&self, batch: Batch) -> Result<(), CommitError> {
         let begun = self.clock.now();
         let outcome = self.engine.commit(batch).await;
         self.policy.lock().ended(begun, self.clock.now(), outcome.is_ok());
@@ -159,6 +169,7 @@ impl GroupCommit {
     async fn commit_together(&self, batches: Vec<Batch>) -> Verdict {
         let count = batches.len();
         let Some(batch) = merged(batches) else { return Verdict::GroupRefused };
+        self.shared_batches.fetch_add(count as u64, Ordering::Relaxed);
         match self.commit_now(batch).await {
             Err(
                 error

@@ -157,7 +157,7 @@ impl LogWriter {
         slots: &[(Bytes, Bytes)],
         batch: u64,
         records: impl Fn() -> Batch,
-        mut groups: Option<Arc<GroupCommit>>,
+        groups: Option<Arc<GroupCommit>>,
     ) -> Result<(), AppendError> {
         // Made anew for each offer: a second one is rare, and a copy at hand would cost every batch.
         let offer = || with_slots(records(), slots);
@@ -167,9 +167,10 @@ impl LogWriter {
             let deadline = offered.time_max.map(|time_max| begun + time_max);
             offered.time_max = deadline.map(|deadline| deadline.saturating_sub(self.now()));
             let (bytes, is_impatient) = (offered.bytes(), offered.is_impatient);
-            // Only the first offer: what is refused is not to take others with it again.
-            let outcome = match groups.take() {
+            let outcome = match &groups {
                 None => self.engine.commit(offered).await,
+                // What was refused is not to take others with it again.
+                Some(groups) if offers_left + 1 < OFFERS_MAX => groups.commit_now(offered).await,
                 Some(groups) => match groups.commit(offered).await {
                     Verdict::Outcome(outcome) => outcome,
                     Verdict::GroupRefused => continue,

@@ -334,6 +334,11 @@ impl Store {
         }
     }
 
+    /// How many batches of this process were in a commit with those of other partitions: see [`BatchLimits::groups`].
+    pub fn shared_batches(&self) -> u64 {
+        self.ownership.opening.groups.as_deref().map_or(0, GroupCommit::shared_batches)
+    }
+
     /// Has every batch of user keys pass `gate` from now on. A second one is ignored.
     pub fn admit_through(&self, gate: Arc<dyn Gate>) {
         self.ownership.shared.turns.set_gate(gate);

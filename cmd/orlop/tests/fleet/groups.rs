@@ -32,19 +32,11 @@ impl Load {
     ) -> Load {
         (1..=KEYS.len() as u8).for_each(|partition| drop(cluster.region_from_log(partition)));
         cluster.admin("/inject?method=KvPrewrite&kind=delay&ms=20&count=1000000");
-        // Each batch has one write, so that there are more writes than commits only where these are shared.
-        let surplus = |owner: &Member| {
-            let count = |name| i128::from(owner.metric(name).unwrap_or(0));
-            count(PUTS) - count(r#"orlop_engine_commits_total{outcome="committed"}"#)
-        };
-        let before = Vec::from_iter(owners.iter().map(|owner| surplus(owner)));
         let stop = Arc::new(AtomicBool::new(false));
         let mut all = writers(channel, &KEYS[..1], "v", &stop, unknown);
         all.extend(writers(channel, &KEYS[1..], "v", &stop, excuse));
-        for (owner, before) in owners.iter().zip(before) {
-            while surplus(owner) < before + 4 * KEYS.len() as i128 {
-                pause().await;
-            }
+        for owner in owners {
+            owner.until("orlop_batches_shared_total", |batches| batches >= 6 * KEYS.len() as u64).await;
         }
         Load { writers: all, stop }
     }

@@ -7,6 +7,10 @@ use std::time::Duration;
 pub(super) const BURST_BATCHES: u32 = 16;
 /// A commit that takes so long has met trouble, as has one that fails: a hundred times what it takes as a rule.
 pub(super) const SLOW_COMMIT_TIME_MIN: Duration = Duration::from_millis(500);
+/// And so many times what the others take. Where all are slow the server or TiKV has too much to do, and sharing is the way out of that.
+const SLOWER_TIMES_MIN: u32 = 3;
+/// What commits take is the mean of about so many.
+const COMMITS_REMEMBERED: u32 = 16;
 
 /// See the module.
 pub(super) struct Policy {
@@ -16,12 +20,15 @@ pub(super) struct Policy {
     due: Duration,
     unshared_time: Duration,
     unshared_until: Duration,
+    /// What commits that succeed have taken lately: an exponentially weighted moving average.
+    usual_time: Duration,
 }
 
 impl Policy {
     pub(super) fn new(above_per_sec: NonZeroU32, unshared_time: Duration) -> Policy {
         let interval = Duration::from_secs(1) / above_per_sec.get();
-        Policy { interval, due: Duration::ZERO, unshared_time, unshared_until: Duration::ZERO }
+        let [due, unshared_until, usual_time] = [Duration::ZERO; 3];
+        Policy { interval, due, unshared_time, unshared_until, usual_time }
     }
 
     /// Counts a batch that comes `now`. Whether it may wait for others.
@@ -34,8 +41,12 @@ impl Policy {
 
     /// A commit that has `begun` then is over `now`.
     pub(super) fn ended(&mut self, begun: Duration, now: Duration, is_durable: bool) {
-        if !is_durable || now >= begun + SLOW_COMMIT_TIME_MIN {
+        let took = now.saturating_sub(begun);
+        if !is_durable || took >= SLOW_COMMIT_TIME_MIN.max(self.usual_time * SLOWER_TIMES_MIN) {
             self.unshared_until = now + self.unshared_time;
+        }
+        if is_durable {
+            self.usual_time = (self.usual_time * (COMMITS_REMEMBERED - 1) + took) / COMMITS_REMEMBERED;
         }
     }
 }
@@ -82,6 +93,20 @@ mod tests {
             policy.ended(Duration::ZERO, took, is_durable);
             assert_eq!(of_a_crowd(&mut policy, took + UNSHARED_TIME - MILLISECOND) == 0, is_trouble);
             assert_eq!(of_a_crowd(&mut policy, took + UNSHARED_TIME), 100);
+        }
+    }
+
+    /// Else a server that is slow because it shares nothing would stay so.
+    #[test]
+    fn commits_that_stay_slow_are_shared_again_unless_most_others_are_quick() {
+        for (slow_among_ten, is_shared) in [(10, true), (5, true), (1, false)] {
+            let (mut policy, mut now) = (above_a_thousand(), Duration::ZERO);
+            for number in 0..1000 {
+                let took = if number % 10 < slow_among_ten { 2 * SLOW_COMMIT_TIME_MIN } else { MILLISECOND };
+                policy.ended(now, now + took, true);
+                now += 100 * MILLISECOND;
+            }
+            assert_eq!(of_a_crowd(&mut policy, now) > 0, is_shared, "{slow_among_ten} of ten are slow");
         }
     }
 }

@@ -98,6 +98,7 @@ async fn those_that_come_while_the_turns_are_taken_are_one_commit() {
     assert_eq!(verdicts, [COMMITTED; 3]);
     assert_eq!(process.has(["a", "b", "c"]).await, [true; 3]);
     assert_eq!(process.engine.counts().refused, 0, "there was no second one");
+    assert_eq!(process.commits.shared_batches(), 3, "not the one that had the turn");
 }
 
 #[tokio::test]

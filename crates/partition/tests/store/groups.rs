@@ -15,6 +15,7 @@ use partition::{BatchLimits, GroupLimits, Settings, TxnFailure};
 use crate::common::{Machine, key, put, retentive, settle, space};
 
 const LOGS: [PartitionId; 2] = [PartitionId(1), PartitionId(2)];
+const UNSHARED_TIME: Duration = Duration::from_secs(10);
 
 /// A store with "a" in one partition and "z" in the other, where every batch waits for others until the time goes on.
 struct Crowded {
@@ -28,7 +29,7 @@ impl Crowded {
             above_per_sec: NonZeroU32::MIN,
             commits_at_once: 0,
             bytes_max: 1 << 20,
-            unshared_time: Duration::from_secs(10),
+            unshared_time: UNSHARED_TIME,
         };
         let settings = Settings {
             partitions: PartitionMap::split_at(&[key("m")]).unwrap(),
@@ -44,17 +45,11 @@ impl Crowded {
     }
 
     async fn put_both(&self) -> [Result<(), TxnFailure>; 2] {
-        let time_passes = async {
-            loop {
-                settle().await;
-                self.clock.advance(Duration::from_millis(2));
-            }
-        };
         let both = join(self.machine.txn(put("a", "1")), self.machine.txn(put("z", "1")));
         tokio::select! {
             biased;
             (lower, upper) = both => [lower.map(drop), upper.map(drop)],
-            never = time_passes => never,
+            never = time_passes(&self.clock) => never,
         }
     }
 
@@ -71,6 +66,21 @@ impl Crowded {
             bodies.push(slots.map(|(_, record)| record.body).collect());
         }
         (heard, bodies)
+    }
+}
+
+async fn time_passes<Never>(clock: &ManualClock) -> Never {
+    loop {
+        settle().await;
+        clock.advance(Duration::from_millis(2));
+    }
+}
+
+async fn without_waiting<T>(work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        done = work => done,
+        () = settle() => panic!("it waits for the time to go on"),
     }
 }
 
@@ -107,14 +117,30 @@ async fn one_whose_partition_was_taken_over_fails_alone() {
     assert!(matches!(heard, [Ok(()), Err(TxnFailure::Unavailable(_))]), "{heard:?}");
 }
 
+/// As where its region says to every write that it is busy: each batch of that partition would hold up a group again.
+#[tokio::test]
+async fn none_is_shared_behind_a_batch_that_was_stuck_when_it_was_offered_again() {
+    let Crowded { machine, clock } = &Crowded::start().await;
+    let [first, second] = [(); 2].map(|()| machine.engine.hold_next_commit());
+    machine.engine.script_commits([CommitFault::Refused]);
+    first.release();
+    let stuck = async {
+        tokio::select! {
+            () = second.reached() => clock.advance(2 * UNSHARED_TIME),
+            never = time_passes(clock) => never,
+        }
+        second.release();
+    };
+    let (lower, upper, ()) = tokio::join!(machine.txn(put("a", "1")), machine.txn(put("z", "1")), stuck);
+    assert_eq!([lower.map(drop), upper.map(drop)], [Ok(()), Ok(())]);
+    for _ in 0..32 {
+        without_waiting(machine.txn(put("z", "2"))).await.unwrap();
+    }
+}
+
 /// It has no revisions, and so holds up no reader; in a group it would, where the new log's region is down.
 #[tokio::test]
 async fn a_split_waits_for_no_others() {
     let crowded = Crowded::start().await;
-    let split = crowded.machine.store.keys.split(key("f"));
-    tokio::select! {
-        biased;
-        split = split => drop(split.unwrap()),
-        () = settle() => panic!("it waits for the time to go on"),
-    }
+    without_waiting(crowded.machine.store.keys.split(key("f"))).await.unwrap();
 }

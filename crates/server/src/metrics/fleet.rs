@@ -25,6 +25,7 @@ pub(crate) struct FleetMetrics {
     pub(super) lag_secs: UnsignedGauge,
     pub(super) write_limit: UnsignedGauge,
     pub(super) batches_waiting: Gauge,
+    pub(super) batches_shared: Counter,
     pub(super) delay_secs: Gauge<f64, AtomicU64>,
     pub(super) straggler: Gauge,
     pub(super) engine_unreached: Gauge,
@@ -70,6 +71,7 @@ impl FleetMetrics {
             lag_secs: UnsignedGauge::default(),
             write_limit: UnsignedGauge::default(),
             batches_waiting: Gauge::default(),
+            batches_shared: Counter::default(),
             delay_secs: Gauge::default(),
             straggler: Gauge::default(),
             engine_unreached: Gauge::default(),
@@ -152,6 +154,11 @@ impl FleetMetrics {
                 "etcd_server_read_indexes_failed",
                 "Questions to the leader for the newest revision that it did not answer; one serves all reads that wait",
                 &metrics.questions_failed,
+            ),
+            (
+                "orlop_batches_shared",
+                "Batches that were in a commit with those of other partitions, as this server was busy (--group-commit-above)",
+                &metrics.batches_shared,
             ),
             (
                 "orlop_replica_log_reads",

@@ -205,6 +205,7 @@ impl FleetMetrics {
         self.term.set(backend.store.term());
         self.partitions_owned.set(signed(backend.store.keys.owned_count()));
         self.batches_waiting.set(signed(backend.store.keys.waiting().batches));
+        self.batches_shared.inner().fetch_max(backend.store.shared_batches(), Ordering::Relaxed);
         let Some(peers) = &backend.peers else {
             self.members.set(1);
             return;
