@@ -56,10 +56,11 @@ func StartTikv(t testing.TB) *Tikv {
 }
 
 // StartTikvWithFaults is [StartTikv] for who orders faults: a real cluster is reached through the TiKV server for tests.
-func StartTikvWithFaults(t testing.TB) *Tikv {
+// The flags are for that server.
+func StartTikvWithFaults(t testing.TB, flags ...string) *Tikv {
 	t.Helper()
 	tikv := newTikv(os.Getenv(RealPD))
-	arguments := []string{"--in-front-of", tikv.realPD}
+	arguments := append([]string{"--in-front-of", tikv.realPD}, flags...)
 	if !tikv.IsReal() {
 		// As in a large store, index and objects lie apart from the logs: they stay locked for a moment behind the commit of their batch.
 		arguments = append(arguments, "--split", tikv.Prefix+"\x03")

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -16,8 +17,10 @@ import (
 
 const (
 	fleetSize = 3
+	// pods is what the keys of Kubernetes' traffic begin with.
+	pods = "/registry/pods/default/"
 	// fleetSplits share the keys of every kind of traffic out among several partitions.
-	fleetSplits = "/registry/pods/default/I,/registry/pods/default/h,compact,expiring/5,key3,key6"
+	fleetSplits = pods + "I," + pods + "h,compact,expiring/5,key3,key6"
 	// Who reads while the engine fails may fail too, but not this often.
 	readAttempts = 20
 	// A server that does not answer within this time is taken for one that does not answer.
@@ -47,13 +50,15 @@ type member struct {
 	clock *clock
 }
 
-// startFleet returns when every server serves and writes partitions of its own.
-func startFleet(t testing.TB, tikv *harness.Tikv, opts ...harness.Option) *fleet {
+// startFleet returns when every server serves and writes partitions of its own. One begins at each of the keys too.
+func startFleet(t testing.TB, tikv *harness.Tikv, keys []string, opts ...harness.Option) *fleet {
 	t.Helper()
+	splits := append(strings.Split(fleetSplits, ","), keys...)
+	slices.Sort(splits)
 	f := &fleet{
 		t:          t,
 		tikv:       tikv,
-		partitions: 1 + len(strings.Split(fleetSplits, ",")),
+		partitions: 1 + len(splits),
 		log:        NewRevisionLog(),
 		orlop:      harness.Binary(t, harness.OrlopBin),
 	}
@@ -61,7 +66,7 @@ func startFleet(t testing.TB, tikv *harness.Tikv, opts ...harness.Option) *fleet
 		name := string(rune('a' + number))
 		on, peer := harness.On(t, f.tikv, name)
 		cable, clock := layCable(t, peer), newClock(t)
-		flags := harness.Flags("--advertise-peer-urls", "http://"+cable.address, "--initial-partition-splits", fleetSplits,
+		flags := harness.Flags("--advertise-peer-urls", "http://"+cable.address, "--initial-partition-splits", strings.Join(splits, ","),
 			"--watch-progress-notify-interval", progressInterval)
 		store := harness.StartOrlop(t, append([]harness.Option{on, flags, clock.option()}, opts...)...)
 		f.members = append(f.members, &member{Store: store, name: name, cable: cable, clock: clock})
@@ -174,7 +179,7 @@ func (f *fleet) awaitOwners(owners ...*member) {
 	})
 }
 
-// metric returns the value of a gauge without labels.
+// metric returns the value of a gauge or a counter without labels.
 func (m *member) metric(name string) (int, error) {
 	text, err := ask(m.Endpoint+"/metrics", answerTime)
 	if err != nil {

@@ -2,6 +2,7 @@ package robustness
 
 import (
 	"fmt"
+	"math"
 	"path"
 	"reflect"
 	"runtime"
@@ -24,11 +25,15 @@ func inTurn(faults ...func(*run)) func(*run) bool {
 			r.random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 		}
 		r.pause(r.between(300*time.Millisecond, time.Second))
-		r.Logf("%s: %s", time.Now().UTC().Format(time.RFC3339Nano), path.Base(runtime.FuncForPC(reflect.ValueOf(faults[turn]).Pointer()).Name()))
+		r.Logf("%s: %s", time.Now().UTC().Format(time.RFC3339Nano), nameOf(faults[turn]))
 		faults[turn](r)
 		r.fleet.awaitSpread()
 		return true
 	}
+}
+
+func nameOf(fault func(*run)) string {
+	return path.Base(runtime.FuncForPC(reflect.ValueOf(fault).Pointer()).Name())
 }
 
 // one returns any of them.
@@ -220,7 +225,7 @@ func moveRegions(r *run) {
 	for range 4 {
 		// Log, index, objects: a record's kind is its first byte.
 		kind := string(rune(2 + r.random.Intn(3)))
-		key := kind + fmt.Sprintf("/registry/pods/default/%c", 'A'+r.random.Intn(58))
+		key := fmt.Sprintf("%s%s%c", kind, pods, 'A'+r.random.Intn(58))
 		if kind == "\x02" {
 			key = fmt.Sprintf("%s\x00\x00\x00%c", kind, r.random.Intn(r.fleet.partitions+1))
 		}
@@ -261,14 +266,45 @@ func (f *fleet) leavesARegionOut() bool {
 	})
 }
 
-// splitAndMove splits a partition, and gives one to another server. What struck before may not be over: a call to TiKV that was set
-// to hang costs the leader its lease whenever it comes, and that server is away for a moment afterwards.
-func splitAndMove(r *run) {
-	key := fmt.Sprintf("key%d%d", r.random.Intn(10), r.strikes)
-	r.insist("split", key)
+// splitAndMoveKeys is [run.splitAndMove] among the keys of etcd's traffic.
+func splitAndMoveKeys(r *run) { r.splitAndMove(fmt.Sprint("key", r.random.Intn(10))) }
+
+// splitAndMovePods is [run.splitAndMove] among those of Kubernetes' traffic, whose names are letters.
+func splitAndMovePods(r *run) { r.splitAndMove(fmt.Sprintf("%s%c", pods, 'A'+r.random.Intn(58))) }
+
+// splitAndMove splits a partition behind a key, and gives the new one to two servers in turn: one of them may have it already. What struck before
+// may not be over: a call to TiKV that was set to hang costs the leader its lease whenever it comes, and that server is away for a moment afterwards.
+func (r *run) splitAndMove(key string) {
+	r.insist("split", fmt.Sprint(key, r.strikes))
 	r.fleet.partitions++
-	name := r.one(r.fleet.members).name
-	r.insist("move", strconv.Itoa(1+r.random.Intn(r.fleet.partitions)), name)
+	for _, number := range r.random.Perm(fleetSize)[:2] {
+		r.insist("move", strconv.Itoa(r.fleet.partitions), r.fleet.members[number].name)
+	}
+}
+
+// whileSharing lets a fault strike when each server has just shared commits. None does for ten seconds behind one that has failed.
+func whileSharing(fault func(*run)) func(*run) {
+	return func(r *run) {
+		const shared, enough = "orlop_batches_shared_total", 20
+		// The slots of a group are to lie in several regions, of which one decides.
+		for partition := 1; r.strikes == 0 && partition <= r.fleet.partitions; partition += 4 {
+			r.fleet.engine("/split", "key", fmt.Sprintf("%s\x02\x00\x00\x00%c", r.fleet.tikv.Prefix, partition))
+		}
+		for _, m := range r.fleet.members {
+			// It begins at 0 again when a server comes back.
+			least := math.MaxInt
+			harness.Eventually(r.T, m.name+" shares commits", func() bool {
+				batches, err := m.metric(shared)
+				if err != nil {
+					return false
+				}
+				least = min(least, batches)
+				return batches >= least+enough
+			})
+		}
+		r.Log(nameOf(fault))
+		fault(r)
+	}
 }
 
 // insist runs `orlop partition` until it is done. It may fail only as it does while the leader changes, or an owner meets a fault.

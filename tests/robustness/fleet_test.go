@@ -1,6 +1,7 @@
 package robustness
 
 import (
+	"fmt"
 	"syscall"
 	"testing"
 	"time"
@@ -64,7 +65,7 @@ func TestAFleetWhoseEngineFailsWhilePartitionsAreSplitAndMoved(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.EtcdPutDeleteLease,
 		fleetOn:    harness.StartTikvWithFaults(t),
-		strike:     inTurn(failTheEngine, moveRegions, splitAndMove, failTheEngine, jumpTheClock, stopTheLeader(0)),
+		strike:     inTurn(failTheEngine, moveRegions, splitAndMoveKeys, failTheEngine, jumpTheClock, stopTheLeader(0)),
 		strikesMin: 6,
 	})
 }
@@ -74,14 +75,29 @@ func TestOwnersWhoseEngineFailsWhileRegionsAreSplitAndMoved(t *testing.T) {
 	play(t, scenario{
 		traffic:    traffic.Kubernetes,
 		fleetOn:    harness.StartTikvWithFaults(t),
-		strike:     inTurn(moveRegions, failTheEngine, moveRegions, failTheEngine),
+		strike:     inTurn(moveRegions, failTheEngine, splitAndMovePods, moveRegions, failTheEngine),
+		strikesMin: 5,
+	})
+}
+
+// More partitions of each server are written than it begins commits at once, and commits take a while (ADR 0057).
+func TestAFleetWhosePartitionsShareCommits(t *testing.T) {
+	var crowd []string
+	for number := range 8 * fleetSize {
+		crowd = append(crowd, fmt.Sprintf("crowd/%02d", number))
+	}
+	play(t, scenario{
+		traffic:    traffic.Kubernetes,
+		crowd:      crowd,
+		options:    []harness.Option{harness.Flags("--group-commit-above", "1")},
+		fleetOn:    harness.StartTikvWithFaults(t, "--replication-time", "40ms"),
+		strike:     inTurn(whileSharing(killTheLeader), whileSharing(killAnOwner), whileSharing(stopAnOwner(0)), whileSharing(failTheEngine)),
 		strikesMin: 4,
 	})
 }
 
 // One of objects, one of the index, and that of all partitions' logs.
 func TestAFleetThatLeavesOutRegionsWhichAreDown(t *testing.T) {
-	const pods = "/registry/pods/default/"
 	play(t, scenario{
 		traffic: traffic.Kubernetes,
 		fleetOn: harness.StartTikvWithFaults(t),
@@ -99,7 +115,7 @@ func TestAFleetThatReadsAllFromAnEngineThatFails(t *testing.T) {
 		traffic:    traffic.Kubernetes,
 		options:    forgetful,
 		fleetOn:    harness.StartTikvWithFaults(t),
-		strike:     inTurn(moveRegions, failTheEngine, splitAndMove, failTheEngine),
+		strike:     inTurn(moveRegions, failTheEngine, splitAndMovePods, failTheEngine),
 		strikesMin: 4,
 	})
 }

@@ -108,8 +108,24 @@ func (l *load) start(sc scenario, lg *zap.Logger) error {
 	for range leaseClients {
 		l.loop(l.leaseLoop)
 	}
+	for _, key := range sc.crowd {
+		l.loop(func(c *client.RecordingClient, random *rand.Rand) { l.putLoop(c, random, key) })
+	}
 	l.loop(l.compactLoop)
 	return nil
+}
+
+// putLoop puts one key again and again.
+func (l *load) putLoop(c *client.RecordingClient, random *rand.Rand, key string) {
+	for l.pause(time.Duration(random.Intn(10)) * time.Millisecond) {
+		ctx, cancel := context.WithTimeout(l.ctx, traffic.RequestTimeout)
+		_, err := c.Put(ctx, key, strconv.Itoa(l.ids.NewRequestID()))
+		cancel()
+		if err != nil {
+			// The model tries each write that has failed at every later place.
+			l.pause(time.Second)
+		}
+	}
 }
 
 // loop lets a client of its own do its work until it is told to finish.

@@ -30,7 +30,7 @@ const (
 // What the servers have begun is finished before they end, and a server that is not ready yet gets no requests. So who has
 // all endpoints, as kube-apiserver has, does not notice that each server is replaced.
 func TestARollingRestartFailsNoRequest(t *testing.T) {
-	f := startFleet(t, harness.StartTikv(t), harness.Flags("--leader-lease", rollingLease.String()))
+	f := startFleet(t, harness.StartTikv(t), nil, harness.Flags("--leader-lease", rollingLease.String()))
 	client, err := clientv3.New(clientv3.Config{Endpoints: f.Endpoints()[:1], Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)

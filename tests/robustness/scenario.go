@@ -42,6 +42,8 @@ type scenario struct {
 	options []harness.Option
 	// fleetOn is the TiKV cluster, where the store is several servers on one.
 	fleetOn *harness.Tikv
+	// crowd are keys that a client each writes all the time, beside the traffic. In a fleet each has a partition.
+	crowd []string
 	// seeded are options that depend on the seed.
 	seeded func(seed int64) []harness.Option
 	// strike lets the fault strike once, or returns false when there was no moment for it. It is called again and again.
@@ -93,7 +95,7 @@ func try(t *testing.T, sc scenario) error {
 	defer cancel()
 	r := &run{T: t, scenario: sc, seed: seed}
 	if sc.fleetOn != nil {
-		r.fleet = startFleet(t, sc.fleetOn, options...)
+		r.fleet = startFleet(t, sc.fleetOn, sc.crowd, options...)
 		r.load = newLoad(ctx, r.fleet, seed)
 	} else {
 		r.server = startServer(t, options...)

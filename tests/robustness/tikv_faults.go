@@ -55,8 +55,8 @@ func (c realCluster) killAStoreAndTheLeader(r *run) {
 // strikeAStoreOfObjects ends one that leads the region of some pods and no other: all else is to go on before TiKV has elected.
 func (c realCluster) strikeAStoreOfObjects(fault string, strike, mend func(*harness.Store)) func(*run) {
 	return func(r *run) {
-		const pods = "\x04/registry/pods/default/"
-		store := c.leadAlone(r, c.Prefix+pods+"a", c.Prefix+pods+"n")
+		objects := c.Prefix + "\x04" + pods
+		store := c.leadAlone(r, objects+"a", objects+"n")
 		strike(store)
 		since := time.Now()
 		harness.Eventually(r.T, "a server has found the region", r.fleet.leavesARegionOut)
