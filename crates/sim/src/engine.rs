@@ -157,14 +157,27 @@ impl Disk {
 
 /// One process's way to the disk.
 pub(crate) struct SimEngine {
-    pub(crate) disk: Arc<Disk>,
+    disk: Arc<Disk>,
     /// That of the process's machine, which an engine must not take for the one that all share.
-    pub(crate) clock: MachineClock,
+    clock: MachineClock,
     /// What it takes for unavailable, and until when.
-    pub(crate) down: Mutex<(UnavailableSpans, Duration)>,
+    down: Mutex<(UnavailableSpans, Duration)>,
+    /// What was there when the process last took a snapshot or committed.
+    recent: Mutex<Option<Arc<dyn Snapshot>>>,
 }
 
 impl SimEngine {
+    pub(crate) fn new(disk: Arc<Disk>, clock: MachineClock) -> SimEngine {
+        SimEngine { disk, clock, down: Mutex::default(), recent: Mutex::default() }
+    }
+
+    /// A view of the present, behind which [`Engine::get_many`] finds nothing that was deleted before it.
+    async fn look(&self) -> Result<Arc<dyn Snapshot>, ReadError> {
+        let present: Arc<dyn Snapshot> = self.disk.look().await?.into();
+        *self.recent.lock() = Some(present.clone());
+        Ok(present)
+    }
+
     /// Blames a refusal on one of the batch's keys, for a time that is mostly shorter than its client waits.
     fn blame_one_of(&self, keys: &[Bytes]) {
         let world = &self.disk.world;
@@ -180,9 +193,22 @@ impl SimEngine {
 impl Engine for SimEngine {
     async fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
         self.disk.read_hop().await?;
-        let inner = self.disk.memory.snapshot().await?;
+        let inner = self.look().await?;
         self.disk.hop().await;
         Ok(Box::new(SimSnapshot { disk: self.disk.clone(), inner }))
+    }
+
+    /// As stale as the contract allows, and more so than on TiKV, where that ends after a second (ADR 0058).
+    async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let recent = self.recent.lock().clone();
+        let Some(inner) = recent else { return self.snapshot().await?.get_many(keys).await };
+        let found = SimSnapshot { disk: self.disk.clone(), inner }.get_many(keys).await?;
+        if found.iter().all(Option::is_some) {
+            self.disk.hop().await;
+            return Ok(found);
+        }
+        let present = self.snapshot().await?.get_many(keys).await?;
+        Ok(found.into_iter().zip(present).map(|(found, present)| found.or(present)).collect())
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
@@ -191,6 +217,10 @@ impl Engine for SimEngine {
         self.disk.world.spawn(Group::WORLD, self.disk.clone().travel(batch, answer));
         let lost = || CommitError::Undetermined("simulated: the connection broke".to_owned());
         let outcome = answered.await.unwrap_or_else(|_| Err(lost()));
+        if outcome.is_ok() {
+            // The memory engine is never closed.
+            let _ = self.look().await;
+        }
         if matches!(outcome, Err(CommitError::Unavailable(_)))
             && !keys.is_empty()
             && self.disk.world.chance(500)
@@ -236,7 +266,7 @@ impl Engine for SimEngine {
 
 struct SimSnapshot {
     disk: Arc<Disk>,
-    inner: Box<dyn Snapshot>,
+    inner: Arc<dyn Snapshot>,
 }
 
 #[async_trait]

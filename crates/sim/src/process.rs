@@ -167,7 +167,7 @@ impl Host {
         let spawn = Arc::new(ProcessSpawn { world: world.clone(), group });
         let supervisor = Supervisor::on(spawn, Shutdown::new());
         let inside = partition::World {
-            engine: Arc::new(SimEngine { disk: disk.clone(), clock: clock.clone(), down: Mutex::default() }),
+            engine: Arc::new(SimEngine::new(disk.clone(), clock.clone())),
             clock: Arc::new(clock.clone()),
             random: Arc::new(world.clone()),
             supervisor: supervisor.clone(),
