@@ -82,6 +82,25 @@ async fn a_server_does_not_come_back_to_another_store_than_it_had() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn who_names_a_store_starts_with_no_other_one_and_founds_none() {
+    let cluster = Cluster::start();
+    with_identity(&cluster, Identity { format: FORMAT, cluster_id: 0xabc }).await;
+    let mistyped = format!("{}typo/", cluster.prefix().trim_end_matches('/'));
+    // Once more: the first try has founded none.
+    for (prefix, said) in
+        [(&cluster.prefix(), "the store abc"), (&mistyped, "no store"), (&mistyped, "no store")]
+    {
+        let arguments =
+            [FREE_PORT, FREE_PEER_PORT, "--engine=tikv", &cluster.endpoints(), prefix, "--cluster-id=def"];
+        let (code, log) = Program::start(&arguments).wait();
+        assert!(
+            code == Some(1) && log.contains(&format!("def is expected here, and there is {said}")),
+            "{log}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_prefix_that_a_newer_format_uses_is_refused_and_left_as_it_is() {
     let cluster = Cluster::start();
     let (engine, space) = with_identity(&cluster, Identity { format: 4_000_000, cluster_id: 7 }).await;

@@ -107,6 +107,8 @@ fn an_event_shows_the_stored_version_and_the_one_before_it() {
         let changed = Event::new(change, encoded("a"));
         for previous in [None, Some("b")] {
             let sent = event(&changed, previous.map(encoded));
+            let is_shared = sent.kv.as_ref().is_some_and(|sent| sent.as_ptr() == changed.key_value.as_ptr());
+            assert!(is_shared, "it was encoded once, for all watchers");
             let expected = mvccpb::Event {
                 r#type: wire.into(),
                 kv: Some(key_value("a")),
