@@ -244,7 +244,7 @@ fn note(
 fn scale(options: &Options) -> Scale {
     let mut scale = if options.quick { Scale::quick() } else { Scale::full() };
     if let Some(rounds) = options.rounds {
-        (scale.rounds, scale.long_rounds) = (rounds.max(1), rounds.max(1));
+        scale.rounds = rounds.max(1);
     }
     if let Some(seconds) = options.seconds {
         scale.phase = Duration::from_secs_f64(seconds.clamp(0.05, 3600.0));

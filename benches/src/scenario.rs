@@ -79,8 +79,6 @@ enum Series {
 #[derive(Clone, Debug)]
 pub(crate) struct Scale {
     pub(crate) rounds: usize,
-    /// Rounds of the scenarios that take minutes, however short a phase is.
-    pub(crate) long_rounds: usize,
     /// The time of one phase.
     pub(crate) phase: Duration,
     /// Pods of the list rows.
@@ -111,7 +109,6 @@ impl Scale {
     pub(crate) fn full() -> Scale {
         Scale {
             rounds: 3,
-            long_rounds: 1,
             phase: Duration::from_secs(2),
             pods: 150_000,
             node_leases: 100_000,
@@ -130,7 +127,6 @@ impl Scale {
     pub(crate) fn quick() -> Scale {
         Scale {
             rounds: 2,
-            long_rounds: 2,
             phase: Duration::from_secs(2),
             pods: 15_000,
             node_leases: 10_000,
@@ -312,7 +308,7 @@ pub(crate) fn turns<'s>(mut scenarios: Vec<&'s Scenario>, scale: &Scale) -> Vec<
         series.extend(
             scenarios.extract_if(.., |other| first.series().is_some() && other.series() == first.series()),
         );
-        for round in 0..first.rounds(scale) {
+        for round in 0..scale.rounds {
             turns.extend(series.iter().map(|scenario| (*scenario, round)));
         }
     }
@@ -329,7 +325,7 @@ pub(crate) fn listed(scenarios: &[Scenario]) -> String {
 }
 
 impl Scenario {
-    /// Who plays it unless systems are named: so that all of it takes an hour or so. kine would take minutes to be filled, and cannot
+    /// Who plays it unless systems are named: so that all of it takes two hours or so. kine would take minutes to be filled, and cannot
     /// keep the pace of the steady loads; most rows of a fleet would measure the TiKV server of the tests.
     pub(crate) fn systems(&self) -> Vec<System> {
         use System::{Etcd, Floor, Kine, Orlop, Tikv};
@@ -357,18 +353,6 @@ impl Scenario {
             (Play::Objects { clients: 1 | objects::MANY }, 512) | (Play::Raw, _) => Some(Series::Below),
             (Play::Size { .. }, _) => Some(Series::Sizes),
             _ => None,
-        }
-    }
-
-    /// How often it is played: the same for all of a series.
-    fn rounds(&self, scale: &Scale) -> usize {
-        match self.play {
-            Play::Expiry { .. }
-            | Play::Compaction
-            | Play::Reclaiming
-            | Play::Start
-            | Play::StartAfterReboot => scale.long_rounds,
-            _ => scale.rounds,
         }
     }
 

@@ -60,8 +60,8 @@ async fn the_floor_and_orlop_are_measured_side_by_side_and_compared_with_an_earl
     let url = app.listen_urls().next().unwrap().to_string();
     let running = app.start();
 
-    let rows =
-        "create/512b-16c,update/512b-16c,get/512b-16c,delete/512b-16c,kubebrain,watch/10,watch-start/1c";
+    let rows = "create/512b-16c,update/512b-16c,get/512b-16c,delete/512b-16c,kubebrain,watch/10,watch-start/1c,\
+                node-lease,list/alone,stream/alone,count,probe";
     let result = results.path().join("result.json");
     let arguments: Vec<String> = [
         "--quick",
@@ -81,7 +81,7 @@ async fn the_floor_and_orlop_are_measured_side_by_side_and_compared_with_an_earl
     assert_eq!(json["missing"], Value::Array(Vec::new()));
     let measured = json["measurements"].as_array().unwrap();
     let of = |system: &str| measured.iter().filter(|one| one["system"] == system).collect::<Vec<_>>();
-    assert_eq!((of("floor").len(), of("orlop").len()), (7, 9), "{json}");
+    assert_eq!((of("floor").len(), of("orlop").len()), (8, 14), "{json}");
     for one in measured {
         assert!(one["ops"].as_u64().unwrap() > 0, "{one}");
         assert!(one["p50_us"].as_u64() <= one["p999_us"].as_u64(), "{one}");

@@ -122,6 +122,8 @@ fn unit(context: &Context) -> Result<(), String> {
     thread::scope(|scope| {
         let long = scope.spawn(|| test(&["--quiet", "--lib", LONG_UNIT_TEST]));
         let others = test(&["--", "--skip", LONG_UNIT_TEST]);
+        // Each once, and not timed.
+        let others = others.and(test(&["--bench", "hot_paths"]));
         let long = long.join().unwrap_or_else(|_| Err("a run of the unit tests panicked".to_owned()));
         others.and(long)
     })

@@ -332,6 +332,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
     let tables = [
         ("goals", goals(&run)),
         ("since", goals(&kept("since"))),
+        ("start", goals(&kept("start"))),
         ("objects", run.side_by_side(&SINGLE, &[("floor", "floor"), stores[0], stores[1], ("kine", "kine")])),
         ("lists", run.side_by_side(&SEVERAL, &stores)),
         ("ranges", kept("ranges").ranges()),
