@@ -37,7 +37,7 @@ pub(crate) struct Options {
     /// CPU time and memory). What it has under /benchreg/ is deleted before each scenario
     #[arg(long = "peer", value_name = "NAME=URL", value_parser = System::parse_peer)]
     peers: Vec<System>,
-    /// Rounds of each row [default: 3, of expiry, compaction and start 1; with --quick 2; with --beside 6]
+    /// Rounds of each row [default: 3; with --quick 2; with --beside 6]
     #[arg(long)]
     rounds: Option<usize>,
     /// Seconds of a phase [default: 2]
