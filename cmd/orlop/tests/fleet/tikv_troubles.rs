@@ -229,11 +229,14 @@ async fn and_one_of_the_records_about_the_store_when_it_compacts() {
         KvClient::new(channel.clone()).compact(CompactionRequest { revision, physical: false }).await
     };
     cluster.stall_writes(&region);
-    // It times out after a lease and 5 s.
     compact().await.unwrap_err();
     assert_eq!(get(&channel, "key").await.as_deref(), Some("1"));
+    // Its client has timed out before the last try. This waits until it is given up.
+    LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).await.unwrap();
     cluster.admin("/clear");
-    while compact().await.is_err_and(|error| !error.message().contains("compacted")) {}
+    while compact().await.is_err_and(|error| !error.message().contains("compacted")) {
+        pause().await;
+    }
     assert_eq!(leader.status().await.raft_term, term);
 }
 

@@ -52,6 +52,11 @@ impl Heartbeat {
         (self.late_beats < LATE_BEATS_MIN).then(|| left.saturating_sub(self.interval))
     }
 
+    /// Whether the time between two heartbeats has passed since the last record was begun.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.clock.now() >= self.next
+    }
+
     /// Completes when a record has to be written. Cancel-safe.
     ///
     /// A process that stops keeps the lead for the transactions that it has begun, however long the engine takes for them.

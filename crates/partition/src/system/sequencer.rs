@@ -311,6 +311,10 @@ impl SystemSequencer {
         let Some(trim @ Trim { through, .. }) = self.trail.trim() else { return Ok(()) };
         let round = Round { trim: Some(trim), ..Round::heartbeat() };
         let deadline = self.deadline_of(&round);
+        // The record before has taken its time. Behind the heartbeat it has all of it.
+        if deadline.is_some() && self.heartbeat.as_ref().is_some_and(Heartbeat::is_overdue) {
+            return Ok(());
+        }
         let mut outcome = self.append(&round, deadline).await;
         match &outcome {
             Ok(()) => self.trail.trimmed(through),

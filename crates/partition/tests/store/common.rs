@@ -97,9 +97,11 @@ impl Machine {
         Machine::process_by(Arc::new(EagerClock::default()), engine, random, settings).await
     }
 
-    /// One whose time passes only as the test says.
+    /// One whose time, and that of its engine, passes only as the test says.
     pub async fn start_by(clock: Arc<ManualClock>, settings: Settings) -> Machine {
-        let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
+        let shared = clock.clone();
+        let engine =
+            Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new().with_time(move || shared.now()))));
         Machine::process_by(clock, engine, Arc::new(SeededRandom::new(1)), settings).await.unwrap()
     }
 

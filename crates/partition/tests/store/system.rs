@@ -1,13 +1,15 @@
 //! The system partition: leases, compactions, alarms, and its own log.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use base::ManualClock;
 use engine::fault::CommitFault;
 use layout::log::{Body, PartitionId, Slot, SystemChange};
 use layout::system::{Alarm, LeaseRecord};
 use model::{LeaseId, LeaseTtl, Revision};
 use parking_lot::Mutex;
-use partition::{SystemFailure, SystemFollower, TxnFailure};
+use partition::{LeaderLease, Settings, SystemFailure, SystemFollower, TxnFailure};
 
 use crate::common::{Machine, delete, put, retentive, settle};
 
@@ -151,8 +153,7 @@ async fn old_slots_go_but_takeovers_and_the_slots_before_them_stay() {
 }
 
 /// One whose log is long enough to be trimmed, which the engine has refused each time.
-async fn untrimmed() -> Machine {
-    let machine = Machine::start(retentive()).await;
+async fn untrimmed(machine: Machine) -> Machine {
     for number in 1..1400 {
         machine.engine.script_commits([CommitFault::Pass, CommitFault::NoSpace]);
         machine.store.system.grant(LeaseId(number), ttl(9)).await.unwrap();
@@ -169,14 +170,32 @@ async fn trimmed(machine: &Machine) -> Slot {
 
 #[tokio::test]
 async fn trimming_that_the_engine_refused_is_done_later() {
-    let machine = untrimmed().await;
+    let machine = untrimmed(Machine::start(retentive()).await).await;
     machine.store.system.grant(LeaseId(2000), ttl(9)).await.unwrap();
+    assert_eq!(trimmed(&machine).await, Slot(256));
+}
+
+/// It would be refused for want of time, and not be tried again for long.
+#[tokio::test]
+async fn behind_a_slow_record_a_heartbeat_comes_before_the_trim() {
+    let (clock, length) = (Arc::new(ManualClock::default()), Duration::from_secs(2));
+    let settings = Settings { leader_lease: Some(LeaderLease { length }), ..retentive() };
+    let machine = untrimmed(Machine::start_by(clock.clone(), settings).await).await;
+    let [grant, heartbeat, trim] = [(); 3].map(|()| machine.engine.hold_next_commit());
+    let (granted, ()) = tokio::join!(machine.store.system.grant(LeaseId(2000), ttl(9)), async {
+        grant.reached().await;
+        clock.advance(length * 3 / 4);
+        grant.release();
+    });
+    heartbeat.release();
+    assert_eq!((granted, trimmed(&machine).await), (Ok(()), Slot(0)));
+    trim.release();
     assert_eq!(trimmed(&machine).await, Slot(256));
 }
 
 #[tokio::test]
 async fn a_leader_that_sleeps_within_a_trim_does_not_set_back_how_far_the_next_one_has_got() {
-    let sleeper = untrimmed().await;
+    let sleeper = untrimmed(Machine::start(retentive()).await).await;
     sleeper.engine.hold_next_commit().release();
     let trim = sleeper.engine.hold_next_commit();
     sleeper.store.system.grant(LeaseId(3000), ttl(9)).await.unwrap();
