@@ -421,7 +421,7 @@ mod tests {
         assert_eq!(
             turns.collect::<Vec<_>>().join(", "),
             "512b-1c 0, 512b-300c 0, raw 0, 512b-1c 1, 512b-300c 1, raw 1, 512b-16c 0, 512b-16c 1, start 0, \
-             size 10k 0, size 1m 0, size 10k 1, size 1m 1"
+             start 1, size 10k 0, size 1m 0, size 10k 1, size 1m 1"
         );
     }
 
