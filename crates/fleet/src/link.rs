@@ -118,6 +118,8 @@ struct State<B, S> {
     connection: Option<Connection<B, S>>,
     /// Why there is none.
     trouble: String,
+    /// It is because a server of another store answers where the leader should be.
+    is_stranger: bool,
 }
 
 /// A connection to one leader. Cheap to clone; what was sent over it is carried on also when the leader changes.
@@ -152,7 +154,8 @@ pub struct LinkDriver<B, S = ()> {
 
 /// A link, which has no connection until its driver runs.
 pub fn link<B, S>(settings: LinkSettings) -> (Link<B, S>, LinkDriver<B, S>) {
-    let nobody = State { connection: None, trouble: "nobody is known to lead".to_owned() };
+    let nobody =
+        State { connection: None, trouble: "nobody is known to lead".to_owned(), is_stranger: false };
     let (sender, state) = watch::channel(nobody);
     (Link { state }, LinkDriver { settings, state: sender, connections: 0 })
 }
@@ -184,6 +187,12 @@ impl<B, S> Link<B, S> {
     /// Why there is none, for people.
     pub fn trouble(&self) -> String {
         self.state.borrow().trouble.clone()
+    }
+
+    /// [Why there is none](Link::trouble), if at the last try a server of another store answered where the leader should be.
+    pub fn stranger(&self) -> Option<String> {
+        let state = self.state.borrow();
+        state.is_stranger.then(|| state.trouble.clone())
     }
 
     /// Completes when [`Link::connection`] is another one than the last time, or none. Never when the driver has ended.
@@ -303,33 +312,45 @@ where
         if self.state.borrow().connection.as_ref().is_some_and(|old| *old.peer != *peer) {
             self.lost(&format!("{peer} is not connected with yet"));
         }
-        let Connected { origin, sender, mut end, met } = match self.find_and_connect(peer).await {
-            Ok(connected) => connected,
-            Err(reason) => {
-                let trouble = format!("{peer} cannot be reached: {reason}");
-                // Once, not with each try.
-                if self.lost(&trouble) {
-                    warn!(trouble, "no connection to another server");
-                }
-                clock.sleep(pause).await;
-                return false;
-            }
+        let Some(Connected { origin, sender, mut end, .. }) = self.reach(peer).await else {
+            clock.sleep(pause).await;
+            return false;
         };
         self.connections += 1;
         info!(%peer, term = peer.term, "connected to another server");
         let peer = Arc::new(peer.clone());
         let shared = Arc::default();
         let connection = Connection { id: self.connections, peer: peer.clone(), shared, origin, sender };
-        self.state.send_replace(State { connection: Some(connection), trouble: String::new() });
-        tokio::select! {
-            biased;
-            () = end.come() => {}
-            // By then its name may resolve to where it is.
-            () = clock.sleep(self.settings.keepalive), if met == Met::Stranger => {}
-        }
+        self.state.send_replace(State {
+            connection: Some(connection),
+            trouble: String::new(),
+            is_stranger: false,
+        });
+        end.come().await;
         warn!(%peer, "the connection to another server has ended");
         self.lost(&format!("the connection to {peer} has ended"));
         true
+    }
+
+    /// A connection with the one who is meant; or else it is noted why there is none.
+    async fn reach(&self, peer: &Peer) -> Option<Connected<B>> {
+        let (trouble, is_stranger) = match self.find_and_connect(peer).await {
+            Ok(Connected { met: Met::Stranger(found), .. }) => {
+                let (Peer { name, url, .. }, own) = (peer, self.settings.cluster_id);
+                let trouble = format!(
+                    "the leader {name} is said to listen on {url}, but a server of cluster {found:016x} answers there, and this is \
+                     cluster {own:016x}: if that lasts, give each server --advertise-peer-urls of its own, under which the others reach it"
+                );
+                (trouble, true)
+            }
+            Ok(connected) => return Some(connected),
+            Err(reason) => (format!("{peer} cannot be reached: {reason}"), false),
+        };
+        // Once, not with each try.
+        if self.note_trouble(&trouble, is_stranger) {
+            warn!(trouble, "no connection to another server");
+        }
+        None
     }
 
     async fn find_and_connect(&self, peer: &Peer) -> Result<Connected<B>, String> {
@@ -397,11 +418,15 @@ where
         Ok(Connected { origin, sender, end: End(end), met })
     }
 
+    fn lost(&self, trouble: &str) {
+        self.note_trouble(trouble, false);
+    }
+
     /// Notes that there is no connection. `false` when that was known, for the same reason.
-    fn lost(&self, trouble: &str) -> bool {
+    fn note_trouble(&self, trouble: &str, is_stranger: bool) -> bool {
         self.state.send_if_modified(|state| {
             let is_news = state.connection.is_some() || state.trouble != trouble;
-            *state = State { connection: None, trouble: trouble.to_owned() };
+            *state = State { connection: None, trouble: trouble.to_owned(), is_stranger };
             is_news
         })
     }

@@ -139,6 +139,26 @@ async fn who_has_met_another_server_at_the_leaders_address_connects_again() {
     assert_eq!(misled.status().await.raft_term, term);
 }
 
+/// As when the address of a dead leader is given to another pod while TiKV elects, so that nobody can take over.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_outlasts_another_cluster_at_the_leaders_address_and_knows_of_no_leader() {
+    let (cluster, elsewhere) = (Cluster::start(), Cluster::start());
+    let [stranger] = members(&elsewhere, ["stranger"]).await;
+    let lease = "--leader-lease=4s";
+    let (leader, name) = start_behind_proxy_with(&cluster, "a", &[lease]).await;
+    let mut member = Member::start_with(&cluster, "b", &[lease]);
+    member.ready().await;
+    let channel = member.connect().await;
+    put(&channel, "k", "1").await.unwrap();
+    name.point_at(stranger.peer.clone());
+    name.heal(1);
+    member.program.log_line("goes on waiting for a leader");
+    assert_eq!(member.metric("etcd_server_has_leader"), Some(0));
+    name.point_at(leader.peer.clone());
+    member.ready().await;
+    put(&channel, "k", "2").await.unwrap();
+}
+
 /// As when the address of a pod is given to another one.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_forwarded_to_where_another_store_serves_its_clients() {

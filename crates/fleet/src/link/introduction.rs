@@ -20,8 +20,8 @@ pub fn introduction(cluster_id: u64, name: &str) -> HeaderMap {
 pub(super) enum Met {
     /// Who was meant.
     Peer,
-    /// A server of another store, where the leader should be: heartbeats find that, and end this process when it stays so.
-    Stranger,
+    /// A server of the store with this id, where the leader should be. Nothing more is sent to it.
+    Stranger(u64),
 }
 
 /// Says what is wrong when somebody else than `peer` has answered.
@@ -35,7 +35,7 @@ pub(super) fn check(answer: &HeaderMap, cluster_id: u64, peer: &Peer) -> Result<
         return Ok(Met::Peer);
     }
     if cluster != cluster_id && peer.term > 0 {
-        return Ok(Met::Stranger);
+        return Ok(Met::Stranger(cluster));
     }
     Err(format!(
         "another server answers there, member {member:x} of cluster {cluster:016x}: if that lasts, give each server \
@@ -52,13 +52,13 @@ mod tests {
         let owner = Peer { name: "a".to_owned(), term: 0, url: String::new() };
         let leader = Peer { term: 3, ..owner.clone() };
         for (answer, as_owner, as_leader) in [
-            (introduction(7, "a"), true, true),
-            (HeaderMap::new(), false, false),
-            (introduction(7, "b"), false, false),
-            (introduction(8, "a"), false, true),
+            (introduction(7, "a"), Some(Met::Peer), Some(Met::Peer)),
+            (HeaderMap::new(), None, None),
+            (introduction(7, "b"), None, None),
+            (introduction(8, "a"), None, Some(Met::Stranger(8))),
         ] {
-            let is_believed = [&owner, &leader].map(|peer| check(&answer, 7, peer).is_ok());
-            assert_eq!(is_believed, [as_owner, as_leader], "{answer:?}");
+            let met = [&owner, &leader].map(|peer| check(&answer, 7, peer).ok());
+            assert_eq!(met, [as_owner, as_leader], "{answer:?}");
         }
     }
 }

@@ -106,14 +106,14 @@ impl Leases {
     }
 }
 
-/// Since when, and how often in a row, the leader has said that it serves another store.
+/// Since when, and how often in a row, a server of another store was found where the leader should be.
 struct WrongCluster {
     since: Duration,
     count: u32,
 }
 
 impl WrongCluster {
-    /// It has said so once more: whether that is to be believed.
+    /// It was found once more: whether that is to be believed.
     fn again(&mut self, now: Duration, leases: &Leases) -> bool {
         self.count += 1;
         self.count > WRONG_CLUSTER_MAX && now >= self.since + leases.longer * WRONG_CLUSTER_LEASES
@@ -125,13 +125,15 @@ pub(crate) struct Heartbeat {
     store: Store,
     clock: Arc<dyn Clock>,
     wrong_cluster: Option<WrongCluster>,
+    /// No leader has taken this process yet.
+    is_newcomer: bool,
     /// The leader has answered, for [`Complaining`].
     reached: Arc<AtomicBool>,
 }
 
 impl Heartbeat {
     pub(crate) fn new(peers: Arc<Peers>, store: Store, clock: Arc<dyn Clock>) -> Heartbeat {
-        Heartbeat { peers, store, clock, wrong_cluster: None, reached: Arc::default() }
+        Heartbeat { peers, store, clock, wrong_cluster: None, is_newcomer: true, reached: Arc::default() }
     }
 
     pub(crate) async fn run(mut self, engine: Arc<dyn Engine>, shutdown: Shutdown) -> Result<(), Left> {
@@ -199,21 +201,13 @@ impl Heartbeat {
             self.beat_here()?;
             return self.look_for_stragglers();
         }
-        let Some(connection) = self.peers.standing.link.connection() else { return Ok(()) };
+        let Some(connection) = self.peers.standing.link.connection() else { return self.look_for_stranger() };
+        self.wrong_cluster = None;
         let leader = connection.peer.clone();
         let begun = self.clock.now();
         let answer = join(&self.peers, connection, false, (self.clock.as_ref(), time_max)).await;
         match answer {
-            Ok(JoinResponse {
-                refusal,
-                cluster_id,
-                members,
-                alarms,
-                protocol,
-                protocol_oldest,
-                stragglers,
-                ..
-            }) => {
+            Ok(JoinResponse { refusal, members, alarms, protocol, protocol_oldest, stragglers, .. }) => {
                 let id = fleet::member_id(self.peers.cluster_id, &leader.name);
                 self.peers.metrics.round_trip(id, self.clock.now().saturating_sub(begun));
                 let refusal = Refusal::try_from(refusal).unwrap_or(Refusal::NotLeading);
@@ -225,13 +219,14 @@ impl Heartbeat {
                     let is_set_aside = |name: &str| self.peers.is_set_aside(name);
                     self.store.stand_behind(place_among(candidates, &self.peers.own.name, is_set_aside));
                     self.reached.store(true, Ordering::Relaxed);
+                    self.is_newcomer = false;
                     hear_of(&self.store.system, alarms);
                 }
                 if refusal == Refusal::OtherProtocol {
                     let leaders = Spoken { version: protocol, oldest: protocol_oldest };
                     return Err(Left::Refused(protocol::OWN.refusal(&leader.name, leaders)));
                 }
-                self.judge(refusal, cluster_id, &leader)
+                self.judge(refusal, &leader)
             }
             Err(error) => {
                 self.peers.metrics.heartbeats_failed.inc();
@@ -241,32 +236,29 @@ impl Heartbeat {
         }
     }
 
-    fn judge(&mut self, refusal: Refusal, found: u64, leader: &fleet::Peer) -> Result<(), Left> {
-        if refusal != Refusal::WrongCluster {
-            self.wrong_cluster = None;
+    /// A newcomer that keeps finding another store where the leader should be was set up wrongly. A member was not: the leader is gone, and
+    /// nobody has been able to take over yet, or a name server is behind.
+    fn look_for_stranger(&mut self) -> Result<(), Left> {
+        let Some(problem) = self.peers.standing.link.stranger() else { return Ok(()) };
+        let now = self.clock.now();
+        let said = self.wrong_cluster.get_or_insert(WrongCluster { since: now, count: 0 });
+        if !said.again(now, &Leases::of(&self.peers)) {
+            return Ok(());
         }
-        let fleet::Peer { name, url, .. } = leader;
+        if self.is_newcomer {
+            return Err(Left::Refused(problem));
+        }
+        self.wrong_cluster = None;
+        warn!(problem, "this server goes on waiting for a leader");
+        Ok(())
+    }
+
+    fn judge(&self, refusal: Refusal, leader: &fleet::Peer) -> Result<(), Left> {
         match refusal {
             Refusal::None => Ok(()),
-            // The other one is told with the leader's versions.
-            Refusal::NotLeading | Refusal::OtherProtocol => {
-                debug!(leader = name, "it does not lead (any more)");
-                Ok(())
-            }
-            Refusal::WrongCluster => {
-                let now = self.clock.now();
-                let said = self.wrong_cluster.get_or_insert(WrongCluster { since: now, count: 0 });
-                let is_believed = said.again(now, &Leases::of(&self.peers));
-                let own = self.peers.cluster_id;
-                let problem = format!(
-                    "the leader {name} is said to listen on {url}, but a server of cluster {found:016x} answers \
-                     there, and this is cluster {own:016x}: give each server --advertise-peer-urls of its own, \
-                     under which the others reach it"
-                );
-                if is_believed {
-                    return Err(Left::Refused(problem));
-                }
-                warn!(problem, "the leader cannot be reached");
+            // The other protocol is told with the leader's versions, and a link makes no connection with another cluster.
+            Refusal::NotLeading | Refusal::OtherProtocol | Refusal::WrongCluster => {
+                debug!(leader = leader.name, "it does not lead (any more)");
                 Ok(())
             }
             Refusal::Replaced => Err(Left::replaced(&self.peers.own)),
