@@ -602,6 +602,29 @@ async fn a_partition_whose_log_is_down_stays_and_the_others_are_spread() {
     leader.until("orlop_engine_unavailable_regions", |regions| regions == 1).await;
     proxy.heal(1);
     owns(&[&leader, &owner], &[3, 3]).await;
+    // Nor is it moved on request.
+    let endpoints = format!("--endpoints=http://{}", leader.address);
+    let refused = failed(&output(&["partition", "move", "1", "b", &endpoints], &[]));
+    assert!(refused.contains("with the log of this partition is down"), "{refused}");
+    assert_eq!([&leader, &owner].map(owned), [3, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_split_by_itself_while_nobody_could_be_given_a_part() {
+    let cluster = Cluster::start();
+    let flags = [SPLITS, STEADY, "--partition-split-keys=9"];
+    let (leader, owner, proxy) = leader_and_owner_behind_proxy(&cluster, &flags).await;
+    proxy.cut();
+    owns(&[&leader, &owner], &[6, 0]).await;
+    let channel = leader.connect().await;
+    for number in 0..10 {
+        put(&channel, &format!("/a{number}"), "").await.unwrap();
+    }
+    // The leader looks twice a second.
+    SystemClock.sleep(std::time::Duration::from_secs(3)).await;
+    assert_eq!(owned(&leader), 6);
+    proxy.heal(1);
+    owns(&[&leader, &owner], &[3, 4]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

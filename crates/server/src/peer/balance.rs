@@ -133,23 +133,28 @@ impl Balance {
                     // A new owner waits until it sees all that came before, and would count as having failed.
                     let is_held_up = keys.published() < std::mem::replace(&mut told, keys.revision())
                         || self.peers.throttle.is_recovering();
-                    if now >= split_after {
-                        split_after = now + self.split_one(&mut rates, &mut trials);
-                    }
                     // An owner that was silent for a moment was in nobody's list then.
                     let owners = owners.borrow().clone();
                     if self.table(&owners) != self.peers.owners.table() {
                         self.tell(&owners);
                     }
-                    if self.peers.has_owners() && !assignments.is_engine_full() {
+                    if self.peers.spreads && !assignments.is_engine_full() {
                         self.look_who_is_reached(assignments, &mut reach);
                         let failures = |member| assignments.failures(member);
                         rests.note_failures(&assignments.members(), failures, self.clock.now());
                         self.note_fetched(&mut rests.fetched);
                         rests.straggling = self.straggling();
                         self.relieve(assignments, &rests);
-                        if !is_held_up {
-                            self.move_some(assignments, (&rates, &reach), &rests);
+                        if is_held_up || is_any_changing_hands(assignments) {
+                            continue;
+                        }
+                        let fit = self.fit(assignments, &reach, &rests);
+                        // A split brings its partition here: it gains nothing unless a part can be given away.
+                        if now >= split_after && !fit.is_empty() {
+                            split_after = now + self.split_one(&mut rates, &mut trials);
+                        }
+                        if self.peers.has_owners() {
+                            self.move_some(assignments, (&rates, &fit), &rests);
                         }
                     }
                     continue;
@@ -189,11 +194,7 @@ impl Balance {
 
     /// Splits a partition if that is due and allowed. Returns the pause before the next look for one.
     fn split_one(&self, rates: &mut Rates, trials: &mut Trials) -> Duration {
-        // A server alone gains nothing from several logs.
         let servers = 1 + self.owning(self.store.assignments()).len();
-        if !self.peers.spreads || servers == 1 {
-            return Duration::ZERO;
-        }
         let Some(Due { place, border, because }) = self.split_due(rates, trials) else {
             return Duration::ZERO;
         };
@@ -286,33 +287,31 @@ impl Balance {
             let Some(why) = owner.and_then(|Incarnation(owner)| rests.why_unfit(owner, now)) else {
                 continue;
             };
-            // What somebody wants there stays until it fails itself.
-            if !assignments.is_kept(place) {
+            if !stays(assignments, place) {
                 info!(place, "a partition is taken back: its owner {why}");
                 assignments.assign(place, None);
             }
         }
     }
 
-    fn move_some(&self, assignments: &Assignments, (rates, reach): (&Rates, &Reach), rests: &Rests) {
-        let (now, owners) = (self.clock.now(), assignments.owners().borrow().clone());
-        // While one changes hands it counts as the leader's, and another one would go to the same member.
-        let moves = |(place, owner): (usize, &Option<_>)| owner.is_none() && !assignments.is_here(place);
-        if owners.iter().enumerate().any(moves) {
-            return;
-        }
+    /// Who can be given a partition now.
+    fn fit(&self, assignments: &Assignments, reach: &Reach, rests: &Rests) -> Vec<Incarnation> {
+        let now = self.clock.now();
         let owning = self.owning(assignments).into_iter().map(|member| member.incarnation);
-        let can_own = |member: &u128| reach.is_reached(*member) && rests.why_unfit(*member, now).is_none();
-        let members: Vec<_> = owning.filter(can_own).map(Incarnation).collect();
+        let is_fit = |member: &u128| reach.is_reached(*member) && rests.why_unfit(*member, now).is_none();
+        owning.filter(is_fit).map(Incarnation).collect()
+    }
+
+    fn move_some(&self, assignments: &Assignments, (rates, fit): (&Rates, &[Incarnation]), rests: &Rests) {
+        let (now, owners) = (self.clock.now(), assignments.owners().borrow().clone());
         let partitions = weighed(&owners, rates).enumerate().map(|(place, partition)| Partition {
             may_go: rests.fetched.get(&place).is_none_or(|fetched| !fetched.lasts(now)),
-            // Who got one without its log would count as having failed, and lose all others.
-            is_kept: assignments.is_kept(place) || assignments.is_log_unavailable(place),
+            is_kept: stays(assignments, place),
             ..partition
         });
         let lead =
             rests.straggling.contains(&self.peers.own.incarnation).then_some(Partition::STRAGGLING_LEAD);
-        for (place, owner) in next_moves(partitions.chain(lead).collect(), &members) {
+        for (place, owner) in next_moves(partitions.chain(lead).collect(), fit) {
             info!(place, "a partition is moved, to spread the load");
             assignments.assign(place, owner);
         }
@@ -321,6 +320,18 @@ impl Balance {
     fn members(&self) -> Vec<Member> {
         self.peers.live(self.clock.now())
     }
+}
+
+/// One that does counts as the leader's, and another one would go to the same member.
+fn is_any_changing_hands(assignments: &Assignments) -> bool {
+    let owners = assignments.owners().borrow().clone();
+    owners.iter().enumerate().any(|(place, owner)| owner.is_none() && !assignments.is_here(place))
+}
+
+/// Whether a partition stays where it is until it fails itself: somebody wants it there, or its log is down. Then nobody could take it
+/// over, and who was to would count as having failed, and lose all others.
+fn stays(assignments: &Assignments, place: usize) -> bool {
+    assignments.is_kept(place) || assignments.is_log_unavailable(place)
 }
 
 #[cfg(test)]

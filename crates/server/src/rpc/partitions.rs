@@ -79,16 +79,22 @@ impl PartitionsService {
             return Err(Status::resource_exhausted("TiKV is full, and nothing is moved until it has space"));
         }
         let owner = owner.transpose()?;
+        let is_there = || match owner {
+            None => assignments.is_here(place),
+            Some(_) => assignments.owner_of(place) == owner,
+        };
+        // Nobody would get it, and who was to would count as having failed.
+        if assignments.is_log_unavailable(place) && !is_there() {
+            return Err(Status::failed_precondition(
+                "a region of TiKV with the log of this partition is down: nobody can take it over until that is back",
+            ));
+        }
         assignments.keep(place);
         let late = clock.now() + MOVE_TIME_MAX;
         // From when it is given: until then it is fetched from whoever has it.
         let mut failures_before = None;
         loop {
-            let is_there = match owner {
-                None => assignments.is_here(place),
-                Some(_) => assignments.owner_of(place) == owner,
-            };
-            if is_there {
+            if is_there() {
                 // What moved away from another one is not kept any more.
                 assignments.keep(place);
                 info!(partition = PartitionId::at(place).0, server, "a partition was moved");
