@@ -25,7 +25,7 @@ use crate::log_writer::{AppendError, LogWriter};
 const BATCH_CHANGES_MAX: usize = 4096;
 /// A record with changes that leaves no time for a heartbeat is tried so often, each time behind one: by default for some 4 s together.
 const RECORD_TRIES_MAX: usize = 3;
-/// Behind a trim that has left no time for one, none is tried for so long: all changes wait for it.
+/// Behind a trim that was refused, none is tried for so long: all changes wait for it.
 const TRIM_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// A change that the sequencer is asked to make, and whom to tell how that went.
@@ -284,7 +284,9 @@ impl SystemSequencer {
         let body = Body::System(round.changes.clone());
         let (space, since) = (&self.space, self.log.now());
         let time_max = deadline.map(|deadline| deadline.saturating_sub(since));
-        let records = || Batch { writes: writes_of(round, space), class, time_max, is_impatient: false };
+        // A trim can wait for a region that is down, and heartbeats cannot wait for the trim.
+        let is_impatient = round.trim.is_some();
+        let records = || Batch { writes: writes_of(round, space), class, time_max, is_impatient };
         let appended = self.log.append_batch(self.revision(), body, records).await;
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.ended(appended.is_ok(), round.is_slot_alone());
@@ -320,7 +322,8 @@ impl SystemSequencer {
             Ok(()) => self.trail.trimmed(through),
             Err(error) => warn!(?error, "the system partition's log is not trimmed yet"),
         }
-        if let (Err(AppendError::Refused(_)), Some(_)) = (&outcome, deadline) {
+        // Also without a deadline, where the log itself is slow: each heartbeat would be followed by such a trim.
+        if matches!(outcome, Err(AppendError::Refused(_))) && self.heartbeat.is_some() {
             self.trim_from = self.log.now() + TRIM_AGAIN_AFTER;
             outcome = self.append(&Round::heartbeat(), None).await;
         }

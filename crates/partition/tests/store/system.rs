@@ -1,17 +1,20 @@
 //! The system partition: leases, compactions, alarms, and its own log.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::ManualClock;
 use engine::fault::CommitFault;
+use engine::{KeySpan, successor};
+use futures_util::FutureExt;
 use layout::log::{Body, PartitionId, Slot, SystemChange};
 use layout::system::{Alarm, LeaseRecord};
 use model::{LeaseId, LeaseTtl, Revision};
 use parking_lot::Mutex;
 use partition::{LeaderLease, Settings, SystemFailure, SystemFollower, TxnFailure};
 
-use crate::common::{Machine, delete, put, retentive, settle};
+use crate::common::{Machine, delete, put, retentive, settle, space};
 
 fn ttl(secs: i64) -> LeaseTtl {
     LeaseTtl::clamped(secs, 1).unwrap()
@@ -191,6 +194,29 @@ async fn behind_a_slow_record_a_heartbeat_comes_before_the_trim() {
     assert_eq!((granted, trimmed(&machine).await), (Ok(()), Slot(0)));
     trim.release();
     assert_eq!(trimmed(&machine).await, Slot(256));
+}
+
+#[tokio::test]
+async fn behind_late_heartbeats_nothing_waits_for_a_trim_in_a_region_that_is_down() {
+    let (clock, lease) = (Arc::new(ManualClock::default()), LeaderLease { length: Duration::from_secs(2) });
+    let settings = Settings { leader_lease: Some(lease), ..retentive() };
+    let machine = untrimmed(Machine::start_by(clock.clone(), settings).await).await;
+    let start = space().reclaimed_key(PartitionId::SYSTEM);
+    machine.engine.take_down([KeySpan { end: Some(successor(&start)), start }]);
+    let heartbeats = [(); 2].map(|()| machine.engine.hold_next_commit());
+    clock.advance(lease.length / 4);
+    for heartbeat in heartbeats {
+        heartbeat.reached().await;
+        clock.advance(lease.length / 4);
+        heartbeat.release();
+    }
+    settle().await;
+    machine.engine.heal();
+    let mut granting = pin!(machine.store.system.grant(LeaseId(2000), ttl(9)));
+    assert!((&mut granting).now_or_never().is_none());
+    settle().await;
+    assert_eq!(granting.now_or_never(), Some(Ok(())), "though no time has passed");
+    assert_eq!(trimmed(&machine).await, Slot(0), "nor is it tried again so soon");
 }
 
 #[tokio::test]
