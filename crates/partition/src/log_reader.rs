@@ -159,11 +159,22 @@ impl LogReader {
     ) -> Result<(), ReadFailure> {
         let trimmed = reclaimed_of(self.snapshot.as_ref(), &self.space, partition).await?;
         // The position may be behind after a step that came late. All that goes lies below C*, though.
-        let below = self.head.compacted.is_some_and(|compacted| before(record) < compacted);
+        // One of several logs has only some of the revisions, so that its gap may end anywhere behind the slot before it.
+        let last = match self.map.count() {
+            1 => None,
+            _ => self.revision_in(partition, Slot(gone.start().saturating_sub(1))).await?,
+        };
+        let below = Some(last.unwrap_or_else(|| before(record))) < self.head.compacted;
         if *gone.end() <= trimmed.trimmed_through.0 || (partition != PartitionId::SYSTEM && below) {
             return Ok(());
         }
         Err(missing_slot(partition, Slot(*gone.start())))
+    }
+
+    async fn revision_in(&self, partition: PartitionId, slot: Slot) -> Result<Option<Revision>, ReadFailure> {
+        let key = self.space.log_key(partition, slot);
+        let Some(value) = self.snapshot.get(&key).await? else { return Ok(None) };
+        Ok(Some(self.space.decode_log(&key, &value)?.revision))
     }
 
     /// What each change of one slot left behind, in their order.

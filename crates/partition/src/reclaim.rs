@@ -187,7 +187,10 @@ impl Reclaimer {
         let snapshot = self.shared.engine.snapshot().await?;
         match reclaimed_of(snapshot.as_ref(), &self.shared.space, self.partition).await {
             // The next leader could not begin with it.
-            Err(ReadFailure::Corrupt(error)) => warn!(error, "a record is damaged, until the next slots go"),
+            Err(ReadFailure::Corrupt(error)) => {
+                warn!(error, "a record is damaged, and is written anew");
+                self.record_known().await?;
+            }
             recorded => self.agree_with(recorded?).await?,
         }
         let (records, has_more) = self.next_records(snapshot).await?;
@@ -223,12 +226,15 @@ impl Reclaimer {
     /// Of the position that is `recorded` and the one that is known here, the later one counts. No slot fences the record: it is ahead
     /// after a batch whose outcome was unclear, and behind after one that came late, as from a leader that has slept.
     async fn agree_with(&mut self, recorded: Reclaimed) -> Result<(), ReadFailure> {
-        let known = self.reclaimed.changes_through;
-        if recorded.changes_through < known {
-            return self.commit(Part { deletes: Vec::new(), through: Some(known) }).await;
+        if recorded.changes_through < self.reclaimed.changes_through {
+            return self.record_known().await;
         }
         self.reclaimed = recorded;
         Ok(())
+    }
+
+    async fn record_known(&mut self) -> Result<(), ReadFailure> {
+        self.commit(Part { deletes: Vec::new(), through: Some(self.reclaimed.changes_through) }).await
     }
 
     async fn commit(&mut self, Part { deletes, through }: Part) -> Result<(), ReadFailure> {

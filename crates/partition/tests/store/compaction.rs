@@ -173,6 +173,23 @@ async fn a_damaged_record_of_how_far_a_log_is_trimmed_is_written_anew() {
     assert_eq!(trimmed(&machine).await, Slot(11));
 }
 
+/// Else the next leader could not begin.
+#[tokio::test]
+async fn also_where_no_slot_of_that_log_goes() {
+    let machine = Machine::start(forgetful()).await;
+    machine.store.keys.split(key("m")).await.unwrap();
+    for name in ["a", "a", "a", "z"] {
+        machine.put(name, "1").await;
+    }
+    machine.compact(5).await;
+    let (before, mut damage) = (trimmed(&machine).await, Batch::new());
+    damage.put(space().reclaimed_key(USER), "garbage");
+    machine.engine.commit(damage).await.unwrap();
+    let newest = machine.put("z", "2").await;
+    machine.compact(newest.get()).await;
+    assert_eq!(trimmed(&machine.restart().await).await, before);
+}
+
 #[tokio::test]
 async fn slots_go_with_their_changes_but_for_takeovers_and_the_slots_before_them() {
     let mut machine = Machine::start(forgetful()).await;

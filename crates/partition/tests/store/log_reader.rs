@@ -6,7 +6,7 @@ use layout::log::{Body, PartitionId, Slot, SystemChange};
 use model::{LeaseId, LeaseTtl, Revision, Txn};
 use partition::{Content, LogFailure, LogItem, LogReader, ReadFailure};
 
-use crate::common::{Machine, forgetful, put_op, space};
+use crate::common::{Machine, forgetful, key, put_op, space};
 
 async fn reader(machine: &Machine) -> LogReader {
     LogReader::open(machine.engine.snapshot().await.unwrap(), space()).await.unwrap()
@@ -101,6 +101,28 @@ async fn what_a_compaction_removed_is_said_to_be_gone() {
     assert_eq!(gone, [3..=4, 7..=7], "founded and taken over in 1 and 2, taken over again in 6");
     let told = [(4, "a".into(), Content::Reclaimed), (6, "a".into(), value("5"))];
     assert_eq!(contents(&reader).await, told);
+}
+
+/// As a leader leaves it that has slept within a step of reclaiming.
+#[tokio::test]
+async fn also_where_that_is_not_recorded_and_the_log_has_only_some_of_the_revisions() {
+    let machine = Machine::start(forgetful()).await;
+    machine.store.keys.split(key("m")).await.unwrap();
+    for name in ["a", "a", "z", "z", "a", "a", "a"] {
+        machine.put(name, "1").await;
+    }
+    machine.compact(5).await;
+    let recorded = items(&reader(&machine).await, PartitionId::FIRST).await.unwrap();
+    assert!(recorded.iter().any(|item| matches!(item, LogItem::Gone(_))));
+    let without = async |record| {
+        let mut batch = Batch::new();
+        batch.delete(record);
+        machine.engine.commit(batch).await.unwrap();
+        items(&reader(&machine).await, PartitionId::FIRST).await
+    };
+    assert_eq!(without(space().reclaimed_key(PartitionId::FIRST)).await, Ok(recorded));
+    let (last_but_one, _) = machine.slots(PartitionId::FIRST).await.into_iter().nth_back(1).unwrap();
+    without(space().log_key(PartitionId::FIRST, last_but_one)).await.unwrap_err();
 }
 
 #[tokio::test]
