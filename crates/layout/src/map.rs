@@ -110,7 +110,9 @@ impl PartitionMap {
         let parent = Some((parent.id, newest));
         let id = PartitionId::at(count);
         let mut partitions = self.partitions.clone();
-        partitions.insert(position + 1, Partition { id, start: key.bytes().clone(), parent });
+        // The key may lie in an event, with its value.
+        let start = Bytes::copy_from_slice(key.as_slice());
+        partitions.insert(position + 1, Partition { id, start, parent });
         Ok(PartitionMap::of(partitions))
     }
 

@@ -8,8 +8,8 @@ use crate::keyspace::{KeySpace, Kind};
 
 /// Makes what [`KeySpace`] does, without an allocation for each: they were four for a write, freed by the engine on another thread.
 ///
-/// Any one of its results keeps the memory of all, so they are for a batch and no cache. The embedded engine keeps its keys
-/// only while a snapshot from before it is open.
+/// Any one of its results keeps the memory of all, so they are for a batch and no cache. The embedded engine keeps a key
+/// only while a snapshot from before its latest write is open.
 pub struct Packer<'s> {
     space: &'s KeySpace,
     /// Empty between calls. It grows where it was made too small.

@@ -3,7 +3,7 @@
 mod claims;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +30,8 @@ pub(crate) struct PreviousVersions {
 
 #[derive(Debug, Default)]
 struct Kept {
-    events: VecDeque<(Arc<Event>, usize)>,
+    /// Not kept alive from here: one that was read from the log shares its memory with the records around it.
+    events: VecDeque<(Weak<Event>, usize)>,
     bytes: usize,
 }
 
@@ -42,13 +43,15 @@ impl PreviousVersions {
         if !event.keep_previous(replaced) {
             return;
         }
-        kept.events.push_back((event.clone(), weight));
+        kept.events.push_back((Arc::downgrade(event), weight));
         kept.bytes += weight;
         while kept.bytes > PREVIOUS_BYTES_MAX
             && kept.events.len() > 1
             && let Some((oldest, weight)) = kept.events.pop_front()
         {
-            oldest.forget_previous();
+            if let Some(oldest) = oldest.upgrade() {
+                oldest.forget_previous();
+            }
             kept.bytes -= weight;
         }
     }
@@ -128,22 +131,26 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use layout::object::encode_deleted;
     use model::{Change, ChangeKind, Key, Revision};
 
     use super::*;
 
+    fn deletion(revision: i64, key_value: Bytes) -> Arc<Event> {
+        let (revision, previous, key) = (Revision::new(revision), Revision::new(1), Key::new("k").unwrap());
+        Arc::new(Event::new(Change { revision, key, kind: ChangeKind::Delete, previous }, key_value))
+    }
+
+    #[test]
+    fn an_event_that_nobody_has_any_more_holds_no_memory() {
+        let (versions, read) = (PreviousVersions::default(), Bytes::from(vec![0; 1000]));
+        versions.keep(&deletion(2, read.slice(..10)), read.slice(10..20));
+        assert!(read.is_unique());
+    }
+
     #[test]
     fn what_events_keep_is_bounded_and_the_newest_keeps_it_in_any_case() {
         let versions = PreviousVersions::default();
-        let events: Vec<Arc<Event>> = (2..6)
-            .map(|revision| {
-                let (revision, previous) = (Revision::new(revision), Revision::new(1));
-                let key = Key::new("k").unwrap();
-                let change = Change { revision, key, kind: ChangeKind::Delete, previous };
-                Arc::new(Event::new(change, encode_deleted(b"k", revision)))
-            })
-            .collect();
+        let events = [2, 3, 4, 5].map(|revision| deletion(revision, Bytes::new()));
         let kept = || events.iter().map(|event| event.previous().is_some()).collect::<Vec<_>>();
         for event in &events[..3] {
             versions.keep(event, vec![0; PREVIOUS_BYTES_MAX / 3].into());

@@ -134,3 +134,10 @@ fn a_map_that_leaves_keys_or_numbers_out_is_damage() {
         assert!(space.decode_partitions(&space.encode_partitions(&map)).is_err(), "{map:?}");
     }
 }
+
+#[test]
+fn a_border_does_not_keep_the_memory_that_its_key_lay_in() {
+    let event = bytes::Bytes::from(vec![b'k'; 1000]);
+    let _map = PartitionMap::default().split(&Key::new(event.slice(..3)).unwrap(), Revision::FIRST).unwrap();
+    assert!(event.is_unique());
+}

@@ -38,9 +38,11 @@ pub(super) fn refusal(number: u64, status: Status) -> wire::Answer {
     wire::Answer { number, headers, ..wire::Answer::default() }
 }
 
-/// The response that an answer stands for; the text says what is wrong with it.
+/// The response that an answer stands for; the text says what is wrong with it. It has memory of its own: a client that does not take it
+/// would keep the answers of all others in the message, which nothing counts against it.
 pub(in crate::peer) fn response_of(answer: wire::Answer) -> Result<Response<Body>, String> {
-    let mut response = Response::new(whole_answer(answer.body, headers_from_wire(answer.trailers)?));
+    let body = Bytes::copy_from_slice(&answer.body);
+    let mut response = Response::new(whole_answer(body, headers_from_wire(answer.trailers)?));
     *response.headers_mut() = headers_from_wire(answer.headers)?;
     Ok(response)
 }
@@ -56,8 +58,7 @@ pub(super) fn headers_to_wire(headers: &HeaderMap) -> Vec<wire::Header> {
 fn headers_from_wire(headers: Vec<wire::Header>) -> Result<HeaderMap, String> {
     let mut map = HeaderMap::try_with_capacity(headers.len()).map_err(|error| error.to_string())?;
     for wire::Header { name, value } in headers {
-        let read =
-            HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_maybe_shared(value).ok());
+        let read = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_bytes(&value).ok());
         let (name, value) = read.ok_or_else(|| format!("{name:?} is no header"))?;
         map.try_append(name, value).map_err(|error| error.to_string())?;
     }
@@ -108,6 +109,15 @@ mod tests {
         let body = response.into_body().collect().await.unwrap();
         assert_eq!(body.trailers(), Some(&trailers));
         assert_eq!(body.to_bytes(), &b"answer"[..]);
+    }
+
+    #[test]
+    fn a_response_does_not_keep_the_message_that_it_came_in() {
+        let message = Bytes::from(vec![b'0'; 1000]);
+        let headers = vec![wire::Header { name: "a".to_owned(), value: message.slice(..1) }];
+        let answer = wire::Answer { number: 1, trailers: headers.clone(), headers, body: message.slice(..9) };
+        let _response = response_of(answer).unwrap();
+        assert!(message.is_unique());
     }
 
     #[tokio::test]
