@@ -52,6 +52,7 @@ struct Shared {
     is_clock_silent: AtomicBool,
     prepared: Mutex<Option<Bytes>>,
     bulk_bytes: AtomicUsize,
+    snapshot_keys: AtomicUsize,
     /// Where no commit gets through, and whether that is known yet.
     down: Mutex<(UnavailableSpans, bool)>,
 }
@@ -83,6 +84,7 @@ impl FaultEngine {
             is_clock_silent: AtomicBool::new(false),
             prepared: Mutex::default(),
             bulk_bytes: AtomicUsize::new(0),
+            snapshot_keys: AtomicUsize::new(0),
             down: Mutex::default(),
         };
         FaultEngine { inner, shared: Arc::new(shared) }
@@ -130,6 +132,11 @@ impl FaultEngine {
     /// The bytes that [`Engine::get_bulk`] was told of since the last call of this.
     pub fn take_bulk_bytes(&self) -> usize {
         self.shared.bulk_bytes.swap(0, Ordering::Relaxed)
+    }
+
+    /// For how many keys [`Snapshot::get_many`] was asked since the last call.
+    pub fn take_snapshot_keys(&self) -> usize {
+        self.shared.snapshot_keys.swap(0, Ordering::Relaxed)
     }
 
     /// The key of the last [`Engine::prepare`].
@@ -367,6 +374,7 @@ impl Snapshot for FaultSnapshot {
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.shared.meet_read_fault().await?;
+        self.shared.snapshot_keys.fetch_add(keys.len(), Ordering::Relaxed);
         self.inner.get_many(keys).await
     }
 

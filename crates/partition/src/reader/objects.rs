@@ -73,7 +73,7 @@ impl View {
             let snapshot: Arc<dyn Snapshot> = self.shared.engine.snapshot().await?.into();
             let scanned = self.scan(&snapshot, &range, ALL_KEYS.keys_max).await?;
             let doubtful = self.not_living_on(&scanned.versions);
-            let (live, _) = self.live_versions(snapshot.as_ref(), &doubtful, ALL_KEYS).await?;
+            let (live, _) = self.live_versions(snapshot.as_ref(), &doubtful, ALL_KEYS, &mut 0).await?;
             count += scanned.versions.len() - doubtful.len() + live.len();
             let Some(rest) = scanned.rest() else { return Ok((count, None)) };
             range = rest;
@@ -123,9 +123,11 @@ impl View {
         range: &KeyRange,
         limits: ChunkLimits,
     ) -> Result<Page, ReadFailure> {
-        let (found, cut_at) = self.live_versions(snapshot, scanned.within(range), limits).await?;
+        let mut record_bytes = scanned.record_bytes;
+        let (found, cut_at) =
+            self.live_versions(snapshot, scanned.within(range), limits, &mut record_bytes).await?;
         let Some(cut_at) = cut_at else { return Ok(Page { found, rest: scanned.rest() }) };
-        self.shared.scans.keep(self.revision, scanned);
+        self.shared.scans.keep(self.revision, Scanned { record_bytes, ..scanned });
         Ok(Page { found, rest: range.starting_at(&cut_at) })
     }
 
@@ -163,7 +165,7 @@ impl View {
             && let Ok(key) = Key::new(range.start().clone())
         {
             let versions = self.newest_version(snapshot.as_ref(), &key).await?.into_iter().collect();
-            return Ok(Scanned { range: range.clone(), until: None, versions });
+            return Ok(Scanned { range: range.clone(), until: None, versions, record_bytes: 0 });
         }
         let span = self.shared.space.object_span(range);
         let records_max =
@@ -187,7 +189,7 @@ impl View {
         let until =
             if page.next.is_none() { None } else { self.split_key(snapshot.as_ref(), &mut versions).await? };
         versions.retain(|version| version.revision <= self.revision);
-        Ok(Scanned { range: range.clone(), until, versions })
+        Ok(Scanned { range: range.clone(), until, versions, record_bytes: 0 })
     }
 
     /// The step ended within the versions of a key: that key is left for the next one, unless it fills a step by
@@ -222,32 +224,39 @@ impl View {
     }
 
     /// Of `versions`, those that are no deletions, with their facts; and the first key that was left out because of
-    /// a limit.
+    /// a limit. Each read sets [`record_bytes`](Scanned::record_bytes) for the next.
     async fn live_versions(
         &self,
         snapshot: &dyn Snapshot,
         versions: &[Version],
         limits: ChunkLimits,
+        record_bytes: &mut usize,
     ) -> Result<(Vec<Found>, Option<Key>), ReadFailure> {
+        let is_full = |found: &[Found], bytes| {
+            !found.is_empty() && (bytes >= limits.bytes_max || found.len() == limits.keys_max)
+        };
         let mut found = Vec::with_capacity(versions.len().min(limits.keys_max));
         let mut bytes = 0;
         let mut rest = versions;
         while let Some(first) = rest.first() {
-            if !found.is_empty() && (bytes >= limits.bytes_max || found.len() == limits.keys_max) {
+            if is_full(&found, bytes) {
                 return Ok((found, Some(first.key.clone())));
             }
             let (keys_max, bytes_max) =
                 (limits.keys_max - found.len(), limits.bytes_max.saturating_sub(bytes));
-            let known = self.known_to_index(rest, ChunkLimits { keys_max, bytes_max, ..limits });
+            let known =
+                self.known_to_index(rest, ChunkLimits { keys_max, bytes_max, ..limits }, *record_bytes);
             let group = rest.split_off(..known.len()).unwrap_or_default();
             let unknown = group.iter().zip(&known).filter(|(_, meta)| meta.is_none());
             let object_keys: Vec<Bytes> = unknown.map(|(version, _)| version.object_key.clone()).collect();
             // On TiKV even a read of nothing asks PD.
             let records =
                 if object_keys.is_empty() { Vec::new() } else { snapshot.get_many(&object_keys).await? };
+            let read: usize = records.iter().flatten().map(Bytes::len).sum();
+            *record_bytes = read.checked_div(records.len()).unwrap_or(*record_bytes);
             let mut records = records.into_iter();
             for (version, meta) in group.iter().zip(known) {
-                if found.len() == limits.keys_max {
+                if is_full(&found, bytes) {
                     return Ok((found, Some(version.key.clone())));
                 }
                 let next = match meta {
@@ -266,8 +275,14 @@ impl View {
 
     /// Most keys still have the version that they had: the index knows that it is one, and all about it.
     ///
-    /// Of the first of `versions`, at least one: so many that the others among them fill one read, or that there is no `room` for more.
-    fn known_to_index(&self, versions: &[Version], room: ChunkLimits) -> Vec<Option<KeyMeta>> {
+    /// Of the first of `versions`, at least one: so many that the others among them fill one read, or that there is no `room` for more,
+    /// where those whose keys are gone take `record_bytes` each.
+    fn known_to_index(
+        &self,
+        versions: &[Version],
+        room: ChunkLimits,
+        record_bytes: usize,
+    ) -> Vec<Option<KeyMeta>> {
         let state = self.shared.state.read();
         let (mut known, mut live, mut bytes) = (Vec::new(), 0, 0);
         let (mut unknown, mut unknown_bytes) = (0, 0);
@@ -278,6 +293,8 @@ impl View {
             if newest.is_some() {
                 live += 1;
                 bytes += version.key.as_slice().len() + if room.keys_only { 0 } else { value_len };
+            } else if !room.keys_only {
+                bytes += record_bytes;
             }
             let meta = newest.filter(|newest| newest.mod_revision == version.revision);
             known.push(meta);

@@ -28,6 +28,8 @@ pub(super) struct Scanned {
     pub(super) range: KeyRange,
     pub(super) until: Option<Key>,
     pub(super) versions: Vec<Version>,
+    /// The mean size of the records in the last read for them; 0 before the first. Of keys that are gone nothing else tells it.
+    pub(super) record_bytes: usize,
 }
 
 impl Scanned {
@@ -89,7 +91,7 @@ mod tests {
     fn scanned(key_bytes: usize) -> Scanned {
         let (key, object_key) = (Key::new("d").unwrap(), vec![0; key_bytes].into());
         let versions = vec![Version { key, revision: Revision::FIRST, object_key }];
-        Scanned { range: range("c", "x"), until: Key::new("m").ok(), versions }
+        Scanned { range: range("c", "x"), until: Key::new("m").ok(), versions, record_bytes: 0 }
     }
 
     #[test]

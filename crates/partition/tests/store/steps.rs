@@ -6,7 +6,7 @@ use engine::Engine;
 use engine::fault::FaultRates;
 use layout::map::PartitionMap;
 use model::{KeyRange, ReadRevision, Revision};
-use partition::{ReadFailure, Settings};
+use partition::{ChunkLimits, ReadFailure, Settings};
 
 use crate::common::{Machine, forgetful, key};
 use crate::settling::Noting;
@@ -182,4 +182,29 @@ async fn twice_as_many_partitions_that_were_split_off_one_another_are_compacted_
     };
     let (few, many) = (reads(64).await, reads(128).await);
     assert!(many < few * 5 / 2, "{few} and {many}");
+}
+
+#[tokio::test]
+async fn large_values_that_were_deleted_since_are_not_read_anew_for_each_chunk() {
+    const KEYS: usize = 100;
+    let (machine, value) = (Machine::start(forgetful()).await, "x".repeat(10_000));
+    let names = Vec::from_iter((0..KEYS).map(|number| format!("k{number}")));
+    for name in &names {
+        machine.put(name, &value).await;
+    }
+    let revision = Revision::new(machine.revision());
+    for name in &names {
+        machine.delete(name).await;
+    }
+    let machine = machine.restart().await;
+    let view = machine.store.keys.view(ReadRevision::At(revision)).await.unwrap();
+    let limits = ChunkLimits { keys_max: KEYS, bytes_max: value.len(), keys_only: false };
+    let (mut rest, mut found) = (Some(KeyRange::all()), 0);
+    machine.engine.take_snapshot_keys();
+    while let Some(range) = rest {
+        let chunk = view.chunk(&range, limits).await.unwrap();
+        (rest, found) = (chunk.rest, found + chunk.versions.len());
+    }
+    let read = machine.engine.take_snapshot_keys();
+    assert!(found == KEYS && (KEYS..2 * KEYS).contains(&read), "{found} found, {read} read");
 }
