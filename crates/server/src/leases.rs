@@ -105,7 +105,7 @@ impl Leases {
         self.shared.loaded.subscribe()
     }
 
-    /// Gives the first ones of `leases` their full TTL again, with one proof of the lead for all, and answers these TTLs: at least one, and
+    /// Gives `leases` their full TTL again, with one proof of the lead for all, and answers the TTLs of the first ones: at least one, and
     /// `None` for an unknown lease.
     ///
     /// One that is being revoked is answered when it has vanished, so that a client that knows of the end sees no key of it; after
@@ -125,7 +125,9 @@ impl Leases {
                 Renewal::Unknown => Some(None),
                 Renewal::Revoking => None,
             };
-            let ttls: Vec<_> = leases.iter().map_while(renew).collect();
+            // Also those that are not answered: a client that asks in the same order again would never get to them.
+            let all: Vec<_> = leases.iter().map(renew).collect();
+            let ttls: Vec<_> = all.into_iter().map_while(|ttl| ttl).collect();
             let revoking = leases.first().filter(|_| ttls.is_empty());
             (ttls, revoking.map(|lease| book.ends.entry(*lease).or_default().subscribe()))
         };

@@ -20,7 +20,7 @@ use crate::failure;
 /// One step of a revocation deletes at most this many keys, at one revision: as many as a transaction may have
 /// operations, so that a lease with very many keys holds nobody up.
 const KEYS_PER_STEP: usize = 128;
-/// So many keys of expired leases are being deleted at a time: a client's write waits for all that share its batch.
+/// So many keys of expired leases are being deleted at a time, in each partition: a client's write waits for all that share its batch.
 const EXPIRING_KEYS_MAX: usize = 256;
 /// Leases with so few keys, as those of locks and elections, wait for no turn: all that expire at a time have no more together.
 const FEW_KEYS: usize = EXPIRING_KEYS_MAX / REVOCATIONS_MAX;

@@ -156,6 +156,24 @@ async fn nor_for_one_that_has_failed_before_and_the_next_lease_of_that_id_is_wai
 }
 
 #[tokio::test]
+async fn a_lease_is_kept_alive_also_behind_one_that_cannot_be_revoked() {
+    let (clock, [stuck, behind]) = (Arc::new(ManualClock::default()), [1, 2].map(LeaseId));
+    let engine = engine(&clock, Arc::default());
+    let (store, leases, _tasks) = leader(&clock, engine.clone()).await;
+    for lease in [stuck, behind] {
+        store.system.grant(lease, LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    }
+    attach_key(&store, stuck).await;
+    engine.take_down([KeySpace::default().object_span(&KeyRange::all()).into()]);
+    leases.revoke(stuck).await.unwrap_err();
+    let full = leases.remaining(behind).await.unwrap();
+    clock.advance(Duration::from_secs(1));
+    assert_ne!(leases.remaining(behind).await.unwrap(), full);
+    leases.renew(&[stuck, behind], Duration::from_secs(60)).await.unwrap_err();
+    assert_eq!(leases.remaining(behind).await.unwrap(), full);
+}
+
+#[tokio::test]
 async fn a_revocation_that_was_not_even_begun_does_not_count_when_the_lease_ends() {
     let (clock, lease) = (Arc::new(ManualClock::default()), LeaseId(1));
     let engine = engine(&clock, Arc::default());
