@@ -58,7 +58,7 @@ impl EmbeddedEngine {
     pub(crate) fn open_on(config: Config, fs: Arc<dyn Fs>) -> Result<EmbeddedEngine, OpenError> {
         let lock = lock(fs.as_ref(), &config)?;
         let recovered = recover(fs.as_ref(), &config)?;
-        let log = Log::new(
+        let mut log = Log::new(
             LogParts {
                 fs: fs.clone(),
                 clock: config.clock.clone(),
@@ -69,6 +69,8 @@ impl EmbeddedEngine {
             recovered.next_seq,
         );
         let mut state = State::new(recovered.index, recovered.segments, recovered.next_seq - 1);
+        // Upkeep counts on the room from now on.
+        log.take_space();
         state.room = log.room();
         let shared = Arc::new(Shared::new(config, fs, state, recovered.reserve));
         // Hints wait until there is a reserve.
@@ -88,6 +90,11 @@ impl EmbeddedEngine {
         };
         let running = Mutex::new(Some(Running { writer, upkeep, lock, shared: shared.clone() }));
         Ok(EmbeddedEngine { shared, running })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn room(&self) -> u64 {
+        self.shared.state.read().room
     }
 
     /// What the engine did since it was opened.

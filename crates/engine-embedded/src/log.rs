@@ -108,7 +108,12 @@ impl Log {
     /// Whether a frame of `len` bytes goes into the active segment, with room left for the footer, and there is space for it.
     pub(crate) fn fits(&mut self, len: usize) -> bool {
         let end = self.active.end + (self.buffer.len() + len + FRAME_HEADER_LEN) as u64;
-        if self.active.sealed || end > self.active.capacity {
+        end <= self.active.capacity && self.take_space()
+    }
+
+    /// Has the active segment take its space unless it has, as after a start or a write that failed. Whether it can be written to.
+    pub(crate) fn take_space(&mut self) -> bool {
+        if self.active.sealed {
             return false;
         }
         if !self.active.allocated {
@@ -121,10 +126,14 @@ impl Log {
         self.active.allocated
     }
 
-    /// Bytes that still go into the active segment, besides what is staged.
+    /// Bytes that still go into the active segment, besides what is staged; none until it has [its space](Log::take_space).
     pub(crate) fn room(&self) -> u64 {
         let used = self.active.end + (self.buffer.len() + FRAME_HEADER_LEN) as u64;
-        if self.active.sealed { 0 } else { self.active.capacity.saturating_sub(used) }
+        if self.active.sealed || !self.active.allocated {
+            0
+        } else {
+            self.active.capacity.saturating_sub(used)
+        }
     }
 
     /// The number that the next frame gets.

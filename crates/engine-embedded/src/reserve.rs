@@ -17,8 +17,13 @@ pub(crate) fn set_aside(fs: &dyn Fs, config: &Config) -> io::Result<u64> {
     if wanted == 0 {
         return Ok(0);
     }
+    let existing = match fs.open(RESERVE_NAME) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        // Without a descriptor to look at it, it may well be whole.
+        opened => Some(opened?),
+    };
     let set_aside = || {
-        if let Ok(file) = fs.open(RESERVE_NAME)
+        if let Some(file) = existing
             && file.len().is_ok_and(|len| len >= wanted / RESERVE_DIVISOR_MAX)
         {
             return extend(file.as_ref(), wanted);

@@ -31,6 +31,8 @@ pub(crate) struct Shared {
     pub(crate) spare: Mutex<Option<Spare>>,
     /// The bytes of the reserve; 0 while there is none.
     pub(crate) reserve: AtomicU64,
+    /// The bytes that the rewriting of a segment has yet to copy: half a copy would free nothing.
+    pub(crate) left_to_copy: AtomicU64,
     pub(crate) counters: Counters,
 }
 
@@ -91,6 +93,7 @@ impl Shared {
             signals: Signals::default(),
             spare: Mutex::new(None),
             reserve: AtomicU64::new(reserve),
+            left_to_copy: AtomicU64::new(0),
             counters: Counters::default(),
             config,
         }

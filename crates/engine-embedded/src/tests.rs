@@ -7,6 +7,7 @@ mod faults;
 mod model;
 mod power;
 mod read_only;
+mod reserve;
 mod verify;
 
 use std::sync::Arc;

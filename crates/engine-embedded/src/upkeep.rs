@@ -314,6 +314,36 @@ mod tests {
         assert!(shared.takes_new_data());
     }
 
+    #[tokio::test]
+    async fn a_rewriting_says_what_it_has_yet_to_copy_until_it_is_done() {
+        let fs = SimFs::default();
+        let engine = open(&fs).unwrap();
+        for key in ["a", "a", "b", "c", "d"] {
+            engine.commit(put(key, vec![1; 2000])).await.unwrap();
+        }
+        engine.close().await;
+        let (shared, writer) = writer_alone(&fs);
+        let (answer, _) = tokio::sync::oneshot::channel();
+        for request in [Request::Roll { answer }, Request::Close] {
+            assert!(shared.queue.push(request).is_ok());
+        }
+        writer.run();
+        let (shared, writer) = writer_alone(&fs);
+        let left = || shared.left_to_copy.load(Ordering::Acquire);
+        std::thread::scope(|scope| {
+            let reclaiming = scope.spawn(|| Upkeep::new(shared.clone()).reclaim_all());
+            while left() == 0 && !reclaiming.is_finished() {
+                std::thread::yield_now();
+            }
+            let before = left();
+            scope.spawn(|| writer.run());
+            let reclaimed = reclaiming.join();
+            assert!(shared.queue.push(Request::Close).is_ok());
+            reclaimed.unwrap().unwrap();
+            assert!((8000..9000).contains(&before) && left() == 0, "{before}");
+        });
+    }
+
     #[test]
     fn a_full_disk_is_not_asked_for_the_next_segment_with_every_write() {
         let (fs, clock) = (SimFs::default(), Arc::<ManualClock>::default());

@@ -28,6 +28,8 @@ pub(crate) struct Faults {
     pub(crate) fsync: bool,
     pub(crate) set_len: bool,
     pub(crate) read: bool,
+    /// No file is opened or made.
+    pub(crate) descriptors: bool,
     /// What lies behind this offset of a file is not in the system's memory, and this thread must not wait for it.
     pub(crate) uncached: Option<(u64, ThreadId)>,
     /// The power is cut when this many operations that change something were done.
@@ -151,6 +153,14 @@ impl SimFs {
 
     pub(crate) fn faults(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.disk.lock().faults);
+    }
+
+    fn has_descriptors(&self) -> io::Result<()> {
+        if self.disk.lock().faults.descriptors {
+            Err(io::Error::other("too many open files"))
+        } else {
+            Ok(())
+        }
     }
 
     /// The content of a file.
@@ -303,6 +313,7 @@ impl Fs for SimFs {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
         self.change()?;
+        self.has_descriptors()?;
         let mut disk = self.disk.lock();
         let id = match disk.names.get(name) {
             Some(&id) => {
@@ -323,6 +334,7 @@ impl Fs for SimFs {
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
         self.alive()?;
+        self.has_descriptors()?;
         let id = self.disk.lock().names.get(name).copied().ok_or(io::ErrorKind::NotFound)?;
         Ok(self.handle(name, id))
     }

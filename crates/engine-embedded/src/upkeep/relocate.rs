@@ -280,7 +280,11 @@ impl Upkeep {
             return Ok(());
         };
         debug!(segment, "rewriting a segment");
-        self.copy_needed(segment, file.as_ref())?;
+        let needed = self.shared.state.read().needed(segment);
+        self.shared.left_to_copy.store(with_frames(needed), Ordering::Release);
+        let copied = self.copy_needed(segment, file.as_ref());
+        self.shared.left_to_copy.store(0, Ordering::Release);
+        copied?;
         drop(file);
         let live = self.shared.state.read().segments.get(&segment).map_or(0, |segment| segment.live);
         if live != 0 {
@@ -350,8 +354,12 @@ impl Upkeep {
             return Ok(());
         }
         let records = std::mem::take(&mut step.records);
-        step.bytes = 0;
-        self.ask(|answer| Request::Relocate { segment, records, answer }).map_err(Failure::Log)
+        let bytes = std::mem::take(&mut step.bytes) as u64;
+        self.ask(|answer| Request::Relocate { segment, records, answer }).map_err(Failure::Log)?;
+        // Only this thread changes it.
+        let left = &self.shared.left_to_copy;
+        left.store(left.load(Ordering::Acquire).saturating_sub(bytes), Ordering::Release);
+        Ok(())
     }
 
     /// Removes the files of a retired segment. Snapshots that need it have it open. What a crash leaves is

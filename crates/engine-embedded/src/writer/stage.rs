@@ -231,13 +231,19 @@ impl Writer {
     fn has_more_than_copies_need(&mut self, len: usize) -> bool {
         let len = len as u64;
         // The segment was made of the reserve, or of what space there was.
-        let kept = self.shared.config.reserve_bytes.min(self.log.active.capacity) / COPY_SHARE_DIVISOR;
+        let kept = self.kept_for_copies(self.shared.config.reserve_bytes.min(self.log.active.capacity));
+        self.log.take_space();
         if self.log.room() >= len + kept || self.has_room_beside(len + kept) {
             return true;
         }
         let rest = self.first_bytes.checked_sub(len);
         self.first_bytes = rest.unwrap_or(self.first_bytes);
         rest.is_some()
+    }
+
+    /// Their share of a reserve of so many bytes, or more while a rewriting needs that.
+    fn kept_for_copies(&self, reserve: u64) -> u64 {
+        (reserve / COPY_SHARE_DIVISOR).max(self.shared.left_to_copy.load(Ordering::Acquire))
     }
 
     /// Whether there is room for so many bytes together with the file of the next segment, for which what space there is is taken.
@@ -258,7 +264,7 @@ impl Writer {
         if self.shared.regain_reserve(&mut spare) {
             return true;
         }
-        let for_copies = self.shared.config.reserve_bytes / COPY_SHARE_DIVISOR;
+        let for_copies = self.kept_for_copies(self.shared.config.reserve_bytes);
         *spare = allocate_spare(self.shared.fs.as_ref(), for_copies, SEGMENT_BYTES_MIN).ok();
         if !is_enough(&spare) {
             self.look_again_at = now + FULL_RETRY;
@@ -315,16 +321,27 @@ impl Writer {
         }
         let refusal = match self.log.allocate_spare(len, segments) {
             Ok(spare) => return Ok(spare),
-            Err(refusal) => refusal,
+            Err(refusal @ CommitError::NoSpace(_)) => refusal,
+            Err(other) => return Err(other),
         };
         self.shared.signals.disk_full();
-        if purpose != Purpose::Data
+        if self.may_take_reserve(len, purpose)
             && self.shared.reserve.swap(0, Ordering::AcqRel) > 0
             && let Some(reserve) = self.log.take_reserve(len, segments)
         {
             return Ok(reserve);
         }
         Err(refusal)
+    }
+
+    /// Also the first batch that frees space leaves the share of copies: smaller ones would get further.
+    fn may_take_reserve(&self, len: usize, purpose: Purpose) -> bool {
+        let reserve = self.shared.reserve.load(Ordering::Acquire);
+        match purpose {
+            Purpose::Data => false,
+            Purpose::Freeing => len as u64 + self.kept_for_copies(reserve) <= reserve,
+            Purpose::Copy => true,
+        }
     }
 
     /// Keeps a file that did not become a segment for the next time.

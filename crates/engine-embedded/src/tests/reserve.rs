@@ -1,0 +1,95 @@
+//! What is kept for copies stays for them: without it a full disk cannot be emptied.
+
+use std::sync::atomic::Ordering;
+
+use engine::{Batch, BatchClass, CommitError, Engine};
+use tokio::sync::oneshot;
+
+use super::{delete, open, put, small, writer_alone};
+use crate::fs::Fs;
+use crate::fs::sim::SimFs;
+use crate::queue::{Commit, Request};
+use crate::recover::recover;
+use crate::reserve::{RESERVE_NAME, set_aside};
+use crate::shared::Shared;
+use crate::writer::Writer;
+
+const KIB: usize = 1024;
+
+/// A batch that may use the reserve.
+fn freeing(bytes: usize) -> Batch {
+    Batch { class: BatchClass::Reclaim, ..put("freeing", vec![1; bytes]) }
+}
+
+/// A directory with a reserve of 24 KiB, whose last segment has about 1 KiB of room.
+async fn nearly_rolled() -> SimFs {
+    let fs = SimFs::default();
+    let engine = open(&fs).unwrap();
+    engine.commit(put("key", vec![7; 15 * KIB])).await.unwrap();
+    engine.close().await;
+    fs
+}
+
+/// What a writer answers to these, until it is closed.
+fn answers<const N: usize>(
+    shared: &Shared,
+    writer: Writer,
+    batches: [Batch; N],
+) -> [Result<(), CommitError>; N] {
+    let answered = batches.map(|batch| {
+        let (answer, answered) = oneshot::channel();
+        assert!(shared.queue.push(Request::Commit(Commit { batch, answer, _room: None })).is_ok());
+        answered
+    });
+    assert!(shared.queue.push(Request::Close).is_ok());
+    writer.run();
+    answered.map(|mut answered| answered.try_recv().unwrap())
+}
+
+#[tokio::test]
+async fn the_first_deletion_on_a_full_disk_leaves_the_share_of_copies_too() {
+    let fs = nearly_rolled().await;
+    let (shared, writer) = writer_alone(&fs);
+    fs.set_capacity(Some(fs.taken()));
+    let answers = answers(&shared, writer, [freeing(20 * KIB), freeing(8 * KIB)]);
+    assert!(matches!(answers, [Err(CommitError::NoSpace(_)), Ok(())]), "{answers:?}");
+}
+
+#[tokio::test]
+async fn deletions_leave_what_a_rewriting_under_way_has_yet_to_copy() {
+    for (left_to_copy, is_taken) in [(0, true), (15 * KIB, false)] {
+        let fs = nearly_rolled().await;
+        let (shared, writer) = writer_alone(&fs);
+        fs.set_capacity(Some(fs.taken()));
+        shared.left_to_copy.store(left_to_copy as u64, Ordering::Release);
+        let answers = answers(&shared, writer, [freeing(6 * KIB), freeing(5 * KIB), delete("key")]);
+        assert_eq!(answers.map(|answer| answer.is_ok()), [true, is_taken, true]);
+    }
+}
+
+#[tokio::test]
+async fn a_segment_that_does_not_get_its_space_has_no_room_for_copies() {
+    let fs = SimFs::default();
+    open(&fs).unwrap().close().await;
+    // As a copy with holes leaves it.
+    let last = recover(&fs, &small()).unwrap().active;
+    last.file.set_len(last.end).unwrap();
+    fs.remove(RESERVE_NAME).unwrap();
+    for (space, has_room) in [(4 * KIB, false), (20 * KIB, true)] {
+        let copy = fs.after_kill();
+        copy.set_capacity(Some(copy.taken() + space));
+        assert_eq!(open(&copy).unwrap().room() > 8 * KIB as u64, has_room, "{space}");
+    }
+}
+
+#[tokio::test]
+async fn a_process_without_descriptors_keeps_its_reserve_and_does_not_say_that_the_disk_is_full() {
+    let fs = nearly_rolled().await;
+    let (shared, writer) = writer_alone(&fs);
+    fs.faults(|faults| faults.descriptors = true);
+    let answers = answers(&shared, writer, [freeing(4 * KIB)]);
+    assert!(matches!(answers, [Err(CommitError::Unavailable(_))]), "{answers:?}");
+    assert!(shared.takes_new_data());
+    set_aside(&fs, &shared.config).unwrap_err();
+    assert_eq!(fs.content(RESERVE_NAME).len(), 24 * KIB);
+}
