@@ -2,12 +2,13 @@
 //! leader; and how it shows that it is there.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use base::{Cancelled, PlantedBug, Shutdown, before, is_planted};
 use engine::{Batch, BatchClass, CommitError, ReadError, Write};
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{self, join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use model::Revision;
@@ -120,7 +121,14 @@ impl Opening {
                     () = clock.sleep(lease.beat()) => {}
                 }
                 let begun = self.leadership.begin_record().await.unwrap_or(None);
-                slots.extend(self.beat(log, begun, &[]).await?.ok());
+                match self.beat(log, begun, &[]).await {
+                    Ok(slot) => slots.extend(slot.ok()),
+                    // The work may take long, and what it reads slowly the next leader would tell.
+                    Err(lost) => {
+                        future::select(is_done, pin!(self.look_for_leaders())).await;
+                        return Err(lost);
+                    }
+                }
             }
         };
         let (outcome, slots) = tokio::join!(work, beats);

@@ -408,6 +408,19 @@ async fn who_is_still_catching_up_learns_that_another_one_leads() {
 }
 
 #[tokio::test]
+async fn and_so_does_who_was_deposed_within_its_own_takeover() {
+    let (engine, _, [dead, store], candidate) = behind_a_dead_leader().await;
+    engine.has_slow_values.store(true, Ordering::Relaxed);
+    let mut leading = pin!(candidate.lead());
+    assert_eq!(engine.within(2 * LEASE.length, &mut leading).await, None);
+    let next =
+        engine.within(2 * LEASE.length, Store::open(engine.world(3), leased())).await.unwrap().unwrap();
+    assert_eq!(next.term(), dead.term() + 2, "there was one in between");
+    assert_eq!(engine.within(LEASE.length, &mut leading).await, None);
+    assert_eq!(store.term(), next.term());
+}
+
+#[tokio::test]
 async fn who_is_named_as_the_leader_and_has_not_written_the_log_is_not_believed() {
     let (engine, [dead, store], candidate) = beside_a_dead_leader().await;
     let (space, real) = (KeySpace::default(), dead.leader().borrow().clone().unwrap());
