@@ -98,6 +98,12 @@ pub(crate) fn watch(kind: Kind, start_revision: i64, prev_kv: bool) -> WatchRequ
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
+/// A watch of one key from now on.
+pub(crate) fn watch_key(key: Bytes) -> WatchRequest {
+    let create = WatchCreateRequest { key, ..WatchCreateRequest::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
 /// A watch of all keys of a kind that asks for nothing else.
 pub(crate) fn watch_of(kind: Kind) -> WatchCreateRequest {
     let (key, range_end) = kind.bounds();

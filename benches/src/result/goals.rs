@@ -153,6 +153,22 @@ mod tests {
     }
 
     #[test]
+    fn an_expiry_that_has_left_keys_reaches_nothing() {
+        let reached = |left| {
+            let mut run = results(&[("orlop", &[(1, 1.0)])]);
+            let numbers = [
+                ("worst p99.9 ms, quiet", 3.0),
+                ("worst p99.9 ms, then", 3.0),
+                ("keys left when the updates end", left),
+            ];
+            run.measurements[0].row = "expiry/updates".into();
+            run.measurements[0].extra.extend(numbers.map(|(name, number)| (name.into(), number)));
+            line(&run, "compaction or expiry").contains("| yes |")
+        };
+        assert_eq!([0.0, 9.0].map(reached), [true, false]);
+    }
+
+    #[test]
     fn nothing_is_said_of_what_was_not_measured() {
         assert_eq!(goals(&results(&[("orlop", &[(1, 1.0)])])), "");
         assert!(!goals(&results(&[("orlop", &[(1, 1.0)]), ("etcd", &[(1, 9.0)])])).contains("floor"));

@@ -161,7 +161,7 @@ async fn transactions(stage: &mut Stage<'_>, records: Rc<Records>) -> Result<(),
     let operation = move |_: Turn| {
         let (client, records) = (client.clone(), records.clone());
         async move {
-            // As the engine's.
+            // The library commits the primary key by itself: one call more than the engine makes within a region (ADR 0028).
             let options = TransactionOptions::new_optimistic()
                 .drop_check(CheckLevel::None)
                 .heartbeat_option(HeartbeatOption::NoHeartbeat);

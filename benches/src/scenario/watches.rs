@@ -13,7 +13,7 @@ use super::Stage;
 use super::objects::{Objects, STRIDE, fill, updating};
 use crate::connection::{Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
-use crate::requests::{OTHERS, PODS, get, watch};
+use crate::requests::{OTHERS, PODS, get, watch, watch_key};
 
 /// Clients that write what is watched.
 const WRITERS: usize = 8;
@@ -114,7 +114,12 @@ pub(super) async fn watched(
         // A member of etcd that is behind would begin with what was written before.
         let _: RangeResponse =
             stage.link.connection(number)?.call(&stage.link.range, &get(PODS.key(0))).await?;
-        let stream = opened(&stage.link, number, watchers / streams, written).await?;
+        let stream = opened(
+            &stage.link,
+            number,
+            vec![watch(PODS, 0, written == Written::Updates); watchers / streams],
+        )
+        .await?;
         let (objects, delivered) = (objects.clone(), delivered.clone());
         readers.spawn_local(async move { read(stream, (&objects, written), &delivered).await });
     }
@@ -146,7 +151,9 @@ pub(super) async fn idle(stage: &mut Stage<'_>) -> Result<(), Error> {
             if number == STREAMS_MAX {
                 return Ok(None);
             }
-            let stream = opened(&turn.link, number, IDLE_WATCHERS / STREAMS_MAX, Written::Creates).await?;
+            // Each of its own key, as kubelets have them: those of one range would share its cost.
+            let keys = (number..IDLE_WATCHERS).step_by(STREAMS_MAX).map(|key| PODS.key(key as u64));
+            let stream = opened(&turn.link, number, keys.map(watch_key).collect()).await?;
             kept.borrow_mut().push(stream);
             Ok(Some((IDLE_WATCHERS / STREAMS_MAX) as u64))
         }
@@ -189,14 +196,14 @@ fn writing(
     }
 }
 
-/// A stream with so many watchers of all pods, which have begun.
-async fn opened(link: &Link, number: usize, watchers: usize, written: Written) -> Result<Stream, Error> {
+/// A stream with these watchers, which have begun.
+async fn opened(link: &Link, number: usize, watchers: Vec<WatchRequest>) -> Result<Stream, Error> {
     let mut stream = link.connection(number)?.begin::<WatchRequest>(&link.watch, None).await?;
-    for _ in 0..watchers {
-        stream.send(&watch(PODS, 0, written == Written::Updates))?;
+    for watcher in &watchers {
+        stream.send(watcher)?;
     }
     let mut begun = 0;
-    while begun < watchers {
+    while begun < watchers.len() {
         let response: WatchResponse = stream.next().await?.ok_or("a watch ended before it began")?;
         begun += usize::from(response.created);
     }

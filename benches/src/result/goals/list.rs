@@ -124,7 +124,11 @@ pub(super) const GOALS: &[Goal] = &[
         what: "worst p99.9 of a second in compaction or expiry, × before",
         bound: AtMost(2.0),
         is_for: |it| is_of(it, &["compaction/", "expiry/"]),
-        number: |Round { measured, .. }| {
+        number: |Round { measured, is_incomplete, .. }| {
+            // What is put off is not felt.
+            if extra(measured, "keys left when the updates end").is_some_and(|left| left > 0.0) {
+                is_incomplete.set(true);
+            }
             Some(extra(measured, "worst p99.9 ms, then")? / extra(measured, "worst p99.9 ms, quiet")?)
         },
     },
