@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering;
 use engine::{Batch, BatchClass, CommitError, Engine};
 use tokio::sync::oneshot;
 
-use super::{delete, open, put, small, writer_alone};
+use super::{open, put, small, writer_alone};
 use crate::fs::Fs;
 use crate::fs::sim::SimFs;
+use crate::log::allocate_spare;
 use crate::queue::{Commit, Request};
 use crate::recover::recover;
 use crate::reserve::{RESERVE_NAME, set_aside};
@@ -57,14 +58,45 @@ async fn the_first_deletion_on_a_full_disk_leaves_the_share_of_copies_too() {
 
 #[tokio::test]
 async fn deletions_leave_what_a_rewriting_under_way_has_yet_to_copy() {
-    for (left_to_copy, is_taken) in [(0, true), (15 * KIB, false)] {
+    for (left_to_copy, room) in [(0, 11 * KIB..12 * KIB), (15 * KIB, 15 * KIB..16 * KIB)] {
         let fs = nearly_rolled().await;
         let (shared, writer) = writer_alone(&fs);
         fs.set_capacity(Some(fs.taken()));
         shared.left_to_copy.store(left_to_copy as u64, Ordering::Release);
-        let answers = answers(&shared, writer, [freeing(6 * KIB), freeing(5 * KIB), delete("key")]);
-        assert_eq!(answers.map(|answer| answer.is_ok()), [true, is_taken, true]);
+        // So small that the first bytes of a start do for some of them.
+        let answers = answers(&shared, writer, [(); 200].map(|()| freeing(10)));
+        assert!(answers[50].is_ok() && answers[199].is_err());
+        let left = shared.state.read().room as usize;
+        assert!(room.contains(&left), "{left}");
     }
+}
+
+#[tokio::test]
+async fn nor_do_they_give_up_the_file_that_was_made_for_it() {
+    let fs = nearly_rolled().await;
+    let (shared, writer) = writer_alone(&fs);
+    fs.remove(RESERVE_NAME).unwrap();
+    shared.reserve.store(0, Ordering::Release);
+    let len = 15 * KIB as u64;
+    *shared.spare.lock() = Some(allocate_spare(&fs, len, len).unwrap());
+    shared.left_to_copy.store(len, Ordering::Release);
+    fs.set_capacity(Some(fs.taken()));
+    let [answer] = answers(&shared, writer, [freeing(2 * KIB)]);
+    assert_eq!((answer.is_ok(), shared.spare.lock().as_ref().map(|spare| spare.len)), (false, Some(len)));
+}
+
+#[tokio::test]
+async fn deletions_go_on_in_a_new_segment_where_the_last_one_does_not_get_its_space_again() {
+    let fs = nearly_rolled().await;
+    let (shared, writer) = writer_alone(&fs);
+    fs.set_capacity(Some(fs.taken()));
+    assert!(matches!(answers(&shared, writer, [freeing(2 * KIB)]), [Ok(())]));
+    // It was the reserve. As a write that failed leaves it.
+    let last = recover(&fs, &small()).unwrap().active;
+    let (shared, writer) = writer_alone(&fs);
+    last.file.set_len(last.end).unwrap();
+    fs.set_capacity(Some(fs.taken() + 18 * KIB));
+    assert!(matches!(answers(&shared, writer, [freeing(KIB)]), [Ok(())]));
 }
 
 #[tokio::test]

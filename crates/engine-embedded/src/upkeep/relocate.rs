@@ -354,7 +354,7 @@ impl Upkeep {
             return Ok(());
         }
         let records = std::mem::take(&mut step.records);
-        let bytes = std::mem::take(&mut step.bytes) as u64;
+        let bytes = (std::mem::take(&mut step.bytes) + records.len() * record_len(0, 0)) as u64;
         self.ask(|answer| Request::Relocate { segment, records, answer }).map_err(Failure::Log)?;
         // Only this thread changes it.
         let left = &self.shared.left_to_copy;

@@ -232,7 +232,9 @@ impl Writer {
         let len = len as u64;
         // The segment was made of the reserve, or of what space there was.
         let kept = self.kept_for_copies(self.shared.config.reserve_bytes.min(self.log.active.capacity));
-        self.log.take_space();
+        if self.shared.config.clock.now() >= self.look_again_at {
+            self.log.take_space();
+        }
         if self.log.room() >= len + kept || self.has_room_beside(len + kept) {
             return true;
         }
@@ -241,9 +243,13 @@ impl Writer {
         rest.is_some()
     }
 
-    /// Their share of a reserve of so many bytes, or more while a rewriting needs that.
+    /// Their share of a reserve of so many bytes, or more while a rewriting needs that: the first bytes are taken out of it.
     fn kept_for_copies(&self, reserve: u64) -> u64 {
-        (reserve / COPY_SHARE_DIVISOR).max(self.shared.left_to_copy.load(Ordering::Acquire))
+        (reserve / COPY_SHARE_DIVISOR).max(self.left_to_copy().map_or(0, |left| left + self.first_bytes))
+    }
+
+    fn left_to_copy(&self) -> Option<u64> {
+        Some(self.shared.left_to_copy.load(Ordering::Acquire)).filter(|left| *left > 0)
     }
 
     /// Whether there is room for so many bytes together with the file of the next segment, for which what space there is is taken.
@@ -257,14 +263,16 @@ impl Writer {
         }
         // Looking for space takes a moment.
         let now = self.shared.config.clock.now();
-        if now < self.look_again_at {
+        // And it begins with giving that file up, on which a rewriting counts.
+        if now < self.look_again_at || (spare.is_some() && self.left_to_copy().is_some()) {
             return false;
         }
         // The reserve comes first: beside a segment there may never be enough for it.
         if self.shared.regain_reserve(&mut spare) {
             return true;
         }
-        let for_copies = self.kept_for_copies(self.shared.config.reserve_bytes);
+        let reserve = self.shared.config.reserve_bytes;
+        let for_copies = missing.clamp(reserve / COPY_SHARE_DIVISOR, reserve);
         *spare = allocate_spare(self.shared.fs.as_ref(), for_copies, SEGMENT_BYTES_MIN).ok();
         if !is_enough(&spare) {
             self.look_again_at = now + FULL_RETRY;
