@@ -345,7 +345,9 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("below", run.below()),
         ("every", kept("every").of_every_store()),
         ("further", kept("further").of_every_store()),
-        ("expiry", kept("expiry").of_every_store()),
+        ("rest", kept("rest").of_every_store()),
+        ("every-goals", goals(&kept("every"))),
+        ("further-goals", goals(&kept("further"))),
     ];
     let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench prints it: medians, with the least and the most.\n";
     have([
