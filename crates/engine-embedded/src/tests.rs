@@ -14,15 +14,19 @@ use std::sync::Arc;
 
 use base::SeededRandom;
 use bytes::Bytes;
-use engine::{Batch, Direction, Engine, KeySpan, Scan, Snapshot};
+use engine::{Batch, CommitError, Direction, Engine, KeySpan, Scan, Snapshot};
+use tokio::sync::oneshot;
 
 use crate::fs::sim::SimFs;
 use crate::log::{Log, LogParts};
+use crate::queue::{Commit, Request};
 use crate::recover::recover;
 use crate::shared::Shared;
 use crate::state::State;
 use crate::writer::Writer;
 use crate::{Config, EmbeddedEngine, OpenError, Siblings};
+
+const KIB: usize = 1024;
 
 /// Small segments, so that a test fills several.
 fn small() -> Config {
@@ -65,6 +69,22 @@ pub(crate) fn writer_alone(fs: &SimFs) -> (Arc<Shared>, Writer) {
     let state = State::new(recovered.index, recovered.segments, recovered.next_seq - 1);
     let shared = Arc::new(Shared::new(config, Arc::new(fs.clone()), state, recovered.reserve));
     (shared.clone(), Writer::new(shared, log))
+}
+
+/// What a writer answers to these, until it is closed.
+fn answers<const N: usize>(
+    shared: &Shared,
+    writer: Writer,
+    batches: [Batch; N],
+) -> [Result<(), CommitError>; N] {
+    let answered = batches.map(|batch| {
+        let (answer, answered) = oneshot::channel();
+        assert!(shared.queue.push(Request::Commit(Commit { batch, answer, _room: None })).is_ok());
+        answered
+    });
+    assert!(shared.queue.push(Request::Close).is_ok());
+    writer.run();
+    answered.map(|mut answered| answered.try_recv().unwrap())
 }
 
 /// Everything that a snapshot shows.

@@ -294,14 +294,20 @@ mod tests {
         assert!(recover(&fs, &upkeep.shared.config).is_err());
     }
 
-    #[tokio::test]
-    async fn new_data_does_not_wait_for_the_end_of_a_reclaim_that_has_found_space() {
+    /// A directory with five records of 2,000 bytes, of which one was replaced.
+    async fn with_a_fifth_dead() -> SimFs {
         let fs = SimFs::default();
         let engine = open(&fs).unwrap();
         for key in ["a", "a", "b", "c", "d"] {
             engine.commit(put(key, vec![1; 2000])).await.unwrap();
         }
         engine.close().await;
+        fs
+    }
+
+    #[tokio::test]
+    async fn new_data_does_not_wait_for_the_end_of_a_reclaim_that_has_found_space() {
+        let fs = with_a_fifth_dead().await;
         let (shared, writer) = writer_alone(&fs);
         fs.remove(RESERVE_NAME).unwrap();
         shared.reserve.store(0, Ordering::Release);
@@ -316,12 +322,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_rewriting_says_what_it_has_yet_to_copy_until_it_is_done() {
-        let fs = SimFs::default();
-        let engine = open(&fs).unwrap();
-        for key in ["a", "a", "b", "c", "d"] {
-            engine.commit(put(key, vec![1; 2000])).await.unwrap();
-        }
-        engine.close().await;
+        let fs = with_a_fifth_dead().await;
         let (shared, writer) = writer_alone(&fs);
         let (answer, _) = tokio::sync::oneshot::channel();
         for request in [Request::Roll { answer }, Request::Close] {

@@ -10,14 +10,13 @@ use engine::{Batch, BatchClass, CommitError, Engine, ReadError};
 
 use tokio::sync::oneshot;
 
-use super::{delete, dump, open, put, small, writer_alone};
+use super::{KIB, answers, delete, dump, open, put, small, writer_alone};
 use crate::fs::sim::SimFs;
 use crate::log::allocate_spare;
 use crate::queue::{Commit, Request};
 use crate::recover::recover;
 use crate::{Config, EmbeddedEngine};
 
-const KIB: usize = 1024;
 /// What takes longer never ends: the disk is looked at twice a second.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
 /// Upkeep is faster once in some hundred times.
@@ -177,18 +176,8 @@ async fn delete_ten_with(space: usize) -> SimFs {
     drop(engine);
     let (shared, writer) = writer_alone(&fs);
     fs.set_capacity(Some(fs.taken() + space));
-    let mut answers = Vec::new();
-    for number in 0..10 {
-        let (answer, answered) = oneshot::channel();
-        let commit = Commit { batch: delete(&format!("key {number:05}")), answer, _room: None };
-        assert!(shared.queue.push(Request::Commit(commit)).is_ok());
-        answers.push(answered);
-    }
-    assert!(shared.queue.push(Request::Close).is_ok());
-    writer.run();
-    for answered in answers {
-        answered.await.unwrap().unwrap();
-    }
+    let deletions: [Batch; 10] = std::array::from_fn(|number| delete(&format!("key {number:05}")));
+    answers(&shared, writer, deletions).into_iter().for_each(Result::unwrap);
     fs
 }
 
@@ -282,11 +271,8 @@ async fn the_last_space_of_a_disk_does_for_the_end_of_a_segment_and_the_next() {
             *shared.spare.lock() = Some(allocate_spare(&fs, len, len).unwrap());
         }
         fs.set_capacity(Some(fs.taken()));
-        let (answer, answered) = oneshot::channel();
-        assert!(shared.queue.push(Request::Commit(Commit { batch, answer, _room: None })).is_ok());
-        assert!(shared.queue.push(Request::Close).is_ok());
-        writer.run();
-        answered.await.unwrap().unwrap();
+        let [answer] = answers(&shared, writer, [batch]);
+        answer.unwrap();
         assert_eq!(dump(&open(&fs).unwrap()).await.len(), if is_prepared { 2 } else { 0 });
     }
 }

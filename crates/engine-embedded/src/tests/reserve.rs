@@ -3,19 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use engine::{Batch, BatchClass, CommitError, Engine};
-use tokio::sync::oneshot;
 
-use super::{open, put, small, writer_alone};
+use super::{KIB, answers, open, put, small, writer_alone};
 use crate::fs::Fs;
 use crate::fs::sim::SimFs;
 use crate::log::allocate_spare;
-use crate::queue::{Commit, Request};
 use crate::recover::recover;
 use crate::reserve::{RESERVE_NAME, set_aside};
-use crate::shared::Shared;
-use crate::writer::Writer;
-
-const KIB: usize = 1024;
 
 /// A batch that may use the reserve.
 fn freeing(bytes: usize) -> Batch {
@@ -29,22 +23,6 @@ async fn nearly_rolled() -> SimFs {
     engine.commit(put("key", vec![7; 15 * KIB])).await.unwrap();
     engine.close().await;
     fs
-}
-
-/// What a writer answers to these, until it is closed.
-fn answers<const N: usize>(
-    shared: &Shared,
-    writer: Writer,
-    batches: [Batch; N],
-) -> [Result<(), CommitError>; N] {
-    let answered = batches.map(|batch| {
-        let (answer, answered) = oneshot::channel();
-        assert!(shared.queue.push(Request::Commit(Commit { batch, answer, _room: None })).is_ok());
-        answered
-    });
-    assert!(shared.queue.push(Request::Close).is_ok());
-    writer.run();
-    answered.map(|mut answered| answered.try_recv().unwrap())
 }
 
 #[tokio::test]
