@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::config::ClientLimits;
 use crate::tls::ClientName;
 pub(crate) use call::{Call, ROOM_AGAIN_AFTER, ROOM_TIME_MAX, head_bytes};
-pub(crate) use observers::Observers;
+pub(crate) use observers::{OBSERVER_STREAMS_MAX, Observers};
 #[cfg(test)]
 use stalls::STALL_TIME_MAX;
 pub(crate) use stalls::{Answer, Stalls};
@@ -48,15 +48,13 @@ pub(crate) struct Clients {
 struct Connected {
     /// Without those for metrics and health alone.
     connections: usize,
-    clients: HashMap<IpAddr, Entry>,
+    /// By address, and whether it observes: that needs no certificate, and takes nothing from who has one there.
+    clients: HashMap<(IpAddr, bool), Entry>,
 }
 
 struct Entry {
     client: Arc<Client>,
-    /// Without those for metrics and health alone.
     connections: usize,
-    /// With them.
-    seats: usize,
 }
 
 /// One client: what it takes up on all its connections.
@@ -135,7 +133,7 @@ impl Clients {
         if !observes && connected.connections >= self.limits.connections_max {
             return Err(Full::All(self.limits.connections_max));
         }
-        let entry = connected.clients.entry(address).or_insert_with(|| Entry {
+        let entry = connected.clients.entry((address, observes)).or_insert_with(|| Entry {
             client: Arc::new(Client {
                 limits: self.limits.clone(),
                 calls: AtomicUsize::new(0),
@@ -149,14 +147,12 @@ impl Clients {
                 discards: Arc::new(Semaphore::new(DISCARDS_MAX)),
             }),
             connections: 0,
-            seats: 0,
         });
         // An entry that is new has room: the limit is at least one.
         if !observes && entry.connections >= self.limits.connections_per_client_max {
             return Err(Full::Client(self.limits.connections_per_client_max));
         }
-        entry.seats += 1;
-        entry.connections += usize::from(!observes);
+        entry.connections += 1;
         let client = entry.client.clone();
         connected.connections += usize::from(!observes);
         Ok(Seat { clients: self.clone(), observes, address, client })
@@ -167,11 +163,11 @@ impl Drop for Seat {
     fn drop(&mut self) {
         let mut connected = self.clients.connected.lock();
         connected.connections -= usize::from(!self.observes);
-        if let Some(entry) = connected.clients.get_mut(&self.address) {
-            entry.seats -= 1;
-            entry.connections -= usize::from(!self.observes);
-            if entry.seats == 0 {
-                connected.clients.remove(&self.address);
+        let key = (self.address, self.observes);
+        if let Some(entry) = connected.clients.get_mut(&key) {
+            entry.connections -= 1;
+            if entry.connections == 0 {
+                connected.clients.remove(&key);
             }
         }
     }

@@ -12,7 +12,7 @@ pub use crate::convert::from_proto::{
 };
 pub use crate::error::EtcdError;
 use crate::grpc::RequestBody;
-use crate::keepalive::frames::{Direction, Frame, Frames};
+use crate::guard::frames::{Direction, Frame, Frames};
 use crate::server::Server;
 use crate::watch::driver;
 pub use tonic::Code;
@@ -36,8 +36,8 @@ pub fn frames<'b>(pieces: impl IntoIterator<Item = &'b [u8]>, from_client: bool)
         frames.pass(piece, |frame| {
             seen.push(match frame {
                 Frame::Ping => SeenFrame::Ping,
-                Frame::Useful => SeenFrame::Useful,
-                Frame::Other => SeenFrame::Other,
+                Frame::Useful | Frame::Trailers => SeenFrame::Useful,
+                Frame::Reset | Frame::Other => SeenFrame::Other,
             });
         });
     }

@@ -18,8 +18,8 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use http::{HeaderMap, Request, Response, Version, header};
 use http_body::Body as HttpBody;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tracing::{Instrument, Span};
@@ -94,7 +94,7 @@ impl Grpc {
         let Backend { metrics, clock, stopping, .. } = self.backend.as_ref();
         let path = request.uri().path();
         let Some(method) = metrics.grpc.method(path) else {
-            return ready(self.unknown(path).into_http()).boxed().left_future();
+            return ready(brief(self.unknown(path)).into_http()).boxed().left_future();
         };
         let counted = Counted::begin(method.clone(), metrics.grpc.sent_bytes.clone(), clock.clone());
         let span = match &self.backend.traces {
@@ -120,11 +120,16 @@ impl Grpc {
         let request =
             self.read_along(request, |body| RequestBody::new(body, message_bytes_max, received, of_client));
         let change = method.is_change.then(|| metrics.change_begun());
-        let answer = move |response: Response<Body>| {
+        let answer = move |mut response: Response<Body>| {
             if let Some(change) = change {
                 change.answered(response.headers());
             }
             let code = code_of(&response);
+            let unsupported =
+                (code == Some(Code::Unimplemented)).then(|| Status::from_header_map(response.headers()));
+            if let Some(status) = unsupported.flatten() {
+                response = brief(status).into_http();
+            }
             let stopping = method.is_endless.then(|| stopping.clone());
             let offered = call.map(|call| Offered::new(call, response.body(), clock.clone()));
             response.map(|body| Body::new(Pieces::new(counted.around(body, code, stopping), offered)))
@@ -201,6 +206,15 @@ impl Grpc {
             None => Status::unimplemented(format!("malformed method name: {path:?}")),
         }
     }
+}
+
+/// What a refusal may repeat of a path or a header, with its own words.
+const REFUSAL_CHARS_MAX: usize = 256;
+
+/// Without all that the client has said: nobody counts headers that wait to be taken.
+fn brief(status: Status) -> Status {
+    let message = String::from_iter(status.message().chars().take(REFUSAL_CHARS_MAX));
+    Status::with_metadata(status.code(), message, status.metadata().clone())
 }
 
 /// Answers a call that the client has no room for.

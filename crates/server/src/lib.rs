@@ -23,10 +23,10 @@ mod files;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grpc;
+mod guard;
 mod hand_over;
 mod http;
 mod inline;
-mod keepalive;
 mod leases;
 mod metrics;
 pub mod observe;

@@ -277,7 +277,7 @@ impl ClientMetrics {
             "Calls refused with etcdserver: too many requests, as the client had too much under way",
             &clients.refused_calls,
         );
-        let help = "Connections cut, as the client took no answers or said nothing";
+        let help = "Connections cut, as the client took no answers, said nothing or misused HTTP/2";
         counter("connections_cut", help, &clients.cut_connections);
         clients
     }

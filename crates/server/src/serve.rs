@@ -2,7 +2,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::{Clock, Outbox, Shutdown, TaskKind, before, outbox};
@@ -20,13 +19,13 @@ use tonic::body::Body;
 use tonic::codegen::StdError;
 use tracing::{Instrument, debug, debug_span, info, warn};
 
-use crate::clients::{Caller, Full, Seat, Turns};
+use crate::clients::{Caller, Full, OBSERVER_STREAMS_MAX, Seat, Turns};
 use crate::config::Config;
 use crate::grpc::impatient::unless_unfinished;
 use crate::grpc::{is_direct, is_grpc};
+use crate::guard::{Conduct, FrameGuard};
 use crate::hand_over::KeepsLead;
 use crate::inline::{InlineCalls, InlineExecutor, own_task};
-use crate::keepalive::PingGuard;
 use crate::server::{Server, Shared};
 use crate::socket::Socket;
 use crate::tls::{ClientName, TlsAcceptor};
@@ -216,6 +215,8 @@ impl Connection {
         let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone());
         let builder = connection_builder(&shared.backend.config, serves, executor);
         let (clock, metrics) = (shared.backend.clock.clone(), shared.backend.metrics.clone());
+        // Servers may ask one another as often as they like.
+        let guarded = (serves != Serves::Peers).then(|| streams_max(&shared.backend.config, serves));
         let caller = seat.map(|seat| Caller::new(seat, name));
         let calling = caller.clone();
         let turns_of_peer = caller.is_none().then(Arc::<Turns>::default);
@@ -238,35 +239,45 @@ impl Connection {
                 unless_unfinished(answer(&shared, request, serves, peer).await)
             })
         });
-        let spoke = Arc::new(AtomicBool::new(false));
-        let stream = match serves {
-            Serves::Everything | Serves::Observation => PingGuard::new(stream, clock.clone(), spoke.clone()),
-            // Servers may ask one another as often as they like.
-            Serves::Peers => PingGuard::off(stream, clock.clone(), spoke.clone()),
-        };
+        let mut goodbye = shutdown.child();
+        let conduct = Conduct::new(goodbye.clone());
+        let stream = FrameGuard::new(stream, clock.clone(), conduct.clone(), guarded);
         let greeted_until = clock.now() + FIRST_WORD_TIME_MAX;
         let (stream, mut outbox) = outbox(stream);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
         let mut next_look = clock.now() + LOOK_INTERVAL;
         let is_busy = || caller.as_ref().is_none_or(|caller| caller.is_busy());
-        // Usually a client that did not say goodbye.
-        let failed = |error: StdError| debug!(%peer, error, "a connection ended");
+        let cut_off = |reason: &str| {
+            metrics.clients.cut_connections.inc();
+            let name = caller.as_ref().and_then(|caller| caller.name.as_ref()).map(ClientName::as_str);
+            info!(%peer, name, reason, "cutting off a client");
+        };
+        let failed = |error: StdError| match conduct.offence() {
+            Some(offence) => cut_off(offence),
+            // Usually a client that did not say goodbye.
+            None => debug!(%peer, error, "a connection ended"),
+        };
         loop {
             tokio::select! {
                 ended = drive(connection.as_mut(), &mut calls, &mut outbox, is_busy) => return ended.unwrap_or_else(failed),
-                () = shutdown.begun() => break,
+                () = goodbye.begun() => {
+                    if shutdown.has_begun() {
+                        break;
+                    }
+                    // What is under way goes on, for as long as it likes.
+                    connection.as_mut().graceful_shutdown();
+                    goodbye = shutdown.clone();
+                }
                 () = cut.begun() => return,
                 () = clock.sleep_until(next_look) => {
                     let now = clock.now();
                     next_look = now + LOOK_INTERVAL;
-                    let is_silent = now >= greeted_until && !spoke.load(Ordering::Relaxed);
-                    if is_silent || caller.as_ref().is_some_and(|caller| caller.stalls.are_there(now)) {
-                        metrics.clients.cut_connections.inc();
-                        let reason = if is_silent { "it has said nothing" } else { "it takes no answers" };
-                        let name = caller.as_ref().and_then(|caller| caller.name.as_ref()).map(ClientName::as_str);
-                        info!(%peer, name, reason, "cutting off a client");
-                        return;
+                    if now >= greeted_until && !conduct.has_spoken() {
+                        return cut_off("it has said nothing");
+                    }
+                    if caller.as_ref().is_some_and(|caller| caller.stalls.are_there(now)) {
+                        return cut_off("it takes no answers");
                     }
                 }
             }
@@ -334,14 +345,20 @@ fn answer(
     answering.instrument(span)
 }
 
-fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor) -> Builder<InlineExecutor> {
-    let (streams_max, (keepalive, answered_within)) = match serves {
+/// Calls at a time on a connection.
+fn streams_max(config: &Config, serves: Serves) -> u32 {
+    match serves {
+        Serves::Everything => config.client_limits.streams_per_connection_max,
+        Serves::Observation => OBSERVER_STREAMS_MAX,
         // How many clients another server has is its own business, which it bounds.
-        Serves::Peers => (PEER_STREAMS_MAX, config.peer_keepalive),
-        Serves::Everything | Serves::Observation => (
-            config.client_limits.streams_per_connection_max,
-            (config.keepalive_interval, config.keepalive_timeout),
-        ),
+        Serves::Peers => PEER_STREAMS_MAX,
+    }
+}
+
+fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor) -> Builder<InlineExecutor> {
+    let (keepalive, answered_within) = match serves {
+        Serves::Peers => config.peer_keepalive,
+        Serves::Everything | Serves::Observation => (config.keepalive_interval, config.keepalive_timeout),
     };
     let mut builder = Builder::new(executor);
     builder.http1().timer(TokioTimer::new());
@@ -352,10 +369,10 @@ fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor)
         .auto_date_header(false)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_concurrent_streams(streams_max)
+        .max_concurrent_streams(streams_max(config, serves))
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_pending_accept_reset_streams(RESET_STREAMS_PENDING_MAX)
-        // How often clients may ask whether the connection lives is the `PingGuard`'s business.
+        // How often clients may ask whether the connection lives is the `FrameGuard`'s business.
         .keep_alive_interval(keepalive)
         .keep_alive_timeout(answered_within);
     if serves == Serves::Peers {

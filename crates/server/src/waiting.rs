@@ -4,8 +4,10 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use base::{Shutdown, SystemClock};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
@@ -22,8 +24,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
-use crate::clients::Observers;
+use crate::clients::{OBSERVER_STREAMS_MAX, Observers};
 use crate::grpc::is_grpc;
+use crate::guard::{Conduct, FrameGuard};
 use crate::serve::{Listener, Serves};
 use crate::socket::{Socket, speaks_http2_only};
 
@@ -130,7 +133,10 @@ where
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new());
-    builder.http2().timer(TokioTimer::new());
+    builder.http2().timer(TokioTimer::new()).max_concurrent_streams(OBSERVER_STREAMS_MAX);
+    // Nobody is asked to connect anew: nothing lasts here.
+    let conduct = Conduct::new(Shutdown::new());
+    let stream = FrameGuard::new(stream, Arc::new(SystemClock), conduct, Some(OBSERVER_STREAMS_MAX));
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
         debug!(error, "a connection ended");
     }
@@ -163,6 +169,16 @@ mod tests {
     use super::*;
     use http_body_util::BodyExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn trailers_end_the_connection_here_too() {
+        const GET: &[u8] = b"\0\0\x03\x01\x04\0\0\0\x01\x82\x86\x84";
+        const TRAILERS: &[u8] = b"\0\0\x04\x01\x05\0\0\0\x01\0\x01a\0";
+        let (mut client, server) = tokio::io::duplex(1 << 16);
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        client.write_all(&[preface, GET, TRAILERS].concat()).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(60), answer_all(server, &"no PD")).await.unwrap();
+    }
 
     async fn said(path: &str, content_type: &str) -> (u16, String, String) {
         let request = Request::builder().uri(path).header(header::CONTENT_TYPE, content_type);

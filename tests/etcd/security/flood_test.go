@@ -314,6 +314,38 @@ func TestFloodsThatAreBorneHarmNobodyElse(t *testing.T) {
 	}
 }
 
+// A client that is asked to connect anew for all that it has cancelled notices nothing, and its watch goes on.
+func TestCancellingCallsWithoutEndFailsNothing(t *testing.T) {
+	store := harness.StartOrlop(t, harness.Flags("--max-concurrent-streams", "256"))
+	client := wire.Connect(t, store)
+	watch := func(ctx context.Context) pb.Watch_WatchClient {
+		stream, err := client.Watch.Watch(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}
+		if err := stream.Send(&pb.WatchRequest{RequestUnion: create}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := stream.Recv(); err != nil {
+			t.Fatal(err)
+		}
+		return stream
+	}
+	lasting := watch(t.Context())
+	for range 2000 {
+		ctx, cancel := context.WithCancel(t.Context())
+		watch(ctx)
+		cancel()
+	}
+	if _, err := client.KV.Put(t.Context(), &pb.PutRequest{Key: []byte("k")}); err != nil {
+		t.Fatal(err)
+	}
+	if told, err := lasting.Recv(); err != nil || len(told.Events) != 1 {
+		t.Errorf("the first watch was told %v, %v", told, err)
+	}
+}
+
 // More connections from one address than it may have are closed, and other addresses come in.
 func TestConnectionFloodsKeepNobodyOut(t *testing.T) {
 	store := harness.StartOrlop(t, harness.Flags("--max-connections", "200", "--max-connections-per-client", "100"))

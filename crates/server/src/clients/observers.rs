@@ -6,6 +6,10 @@ use parking_lot::Mutex;
 /// Connections for metrics and health alone. Some probes and whoever collects metrics need few; and they use files that the
 /// process keeps from the connections of clients.
 const OBSERVERS_MAX: usize = 128;
+/// Requests at a time on each: all together are half of the probes that one address may have, as those of a connection
+/// that is closed linger for a moment.
+pub(crate) const OBSERVER_STREAMS_MAX: u32 = 4;
+const _: () = assert!(2 * OBSERVERS_MAX * OBSERVER_STREAMS_MAX as usize <= super::call::PROBES_MAX);
 
 /// The connections for metrics and health alone: perhaps anybody's, as that needs no certificate. They take no place from clients,
 /// and with one too many the oldest goes: a probe that asks at once has its answer before so many newer ones have come.

@@ -3,7 +3,7 @@
 mod hand_over;
 
 use std::pin::Pin;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use base::{ManualClock, SeededRandom, Supervisor};

@@ -194,7 +194,7 @@ impl TestServer {
         TestServer::http_at(self.observation, method, target, "").await
     }
 
-    async fn http_at(
+    pub async fn http_at(
         address: SocketAddr,
         method: &str,
         target: &str,

@@ -90,6 +90,23 @@ async fn an_unknown_method_is_unimplemented_in_the_words_of_go() {
     server.stop().await;
 }
 
+/// Nobody counts a refusal that waits for its client.
+#[tokio::test]
+async fn a_refusal_repeats_little_of_a_long_path_or_encoding() {
+    let (server, long) = (TestServer::start().await, "x".repeat(5000));
+    let unknown = format!("/{long}/Method");
+    for (path, encoding) in [(unknown.as_str(), "identity"), ("/etcdserverpb.Cluster/MemberList", &long)] {
+        let mut client = tonic::client::Grpc::new(server.channel());
+        client.ready().await.unwrap();
+        let codec = tonic_prost::ProstCodec::<RangeRequest, RangeRequest>::default();
+        let mut request = tonic::Request::new(RangeRequest::default());
+        request.metadata_mut().insert("grpc-encoding", encoding.parse().unwrap());
+        let (code, text) = refused(client.unary(request, path.parse().unwrap(), codec).await);
+        assert!(code == Code::Unimplemented && text.contains("xxx") && text.len() <= 256, "{code}: {text}");
+    }
+    server.stop().await;
+}
+
 #[tokio::test]
 async fn what_is_no_message_is_refused_and_the_connection_goes_on() {
     use prost::Message;

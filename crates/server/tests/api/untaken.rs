@@ -20,8 +20,10 @@ use crate::harness::{PATIENCE, TestServer, all, eventually, op, put_of, range_of
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
+const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
@@ -38,6 +40,7 @@ struct Narrow {
 impl Narrow {
     async fn connect(address: SocketAddr, window: u32) -> Narrow {
         let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.set_nodelay(true).unwrap();
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         let mut narrow = Narrow { stream, next: 1 };
         let initial_window_size = [&[0, 4], window.to_be_bytes().as_slice()].concat();
@@ -140,7 +143,7 @@ fn message_of(message: &impl Message) -> Vec<u8> {
 #[tokio::test]
 async fn pages_that_a_client_does_not_take_are_bounded_and_then_it_is_cut_off() {
     for (window, is_observed) in [(0, false), (0, true), (1, false), (1, true)] {
-        let server = TestServer::start_with(limited(|limits| limits.calls_per_client_max = 10)).await;
+        let server = TestServer::start_with(limited(|limits| limits.calls_per_client_max = 3)).await;
         let address = if is_observed { server.observation } else { server.address };
         let mut narrow = Narrow::connect(address, window).await;
         let mut answered = 0;
@@ -148,18 +151,76 @@ async fn pages_that_a_client_does_not_take_are_bounded_and_then_it_is_cut_off() 
             narrow.ask("GET", "/metrics", None).await;
             answered += usize::from(narrow.answered().await);
         }
-        assert_eq!(answered, 10, "with a window of {window}");
-        assert_eq!(server.get("/metrics").await.0, "HTTP/1.1 429 Too Many Requests");
-        assert_eq!(server.get("/livez").await.0, "HTTP/1.1 200 OK", "who asks for that is answered");
+        assert_eq!(answered, 3, "with a window of {window}");
+        let get = async |target| TestServer::http_at(address, "GET", target, "").await.0;
+        assert_eq!(get("/metrics").await, "HTTP/1.1 429 Too Many Requests");
+        assert_eq!(get("/livez").await, "HTTP/1.1 200 OK", "who asks for that is answered");
+        let written = server.try_put(put_of("k", "")).await;
+        assert_eq!(written.is_ok(), is_observed, "who needs no certificate takes nothing from who does");
         let ended = tokio::spawn(narrow.ended());
         eventually(async || {
             server.clock.advance(LOOK_INTERVAL);
             ended.is_finished().then_some(())
         })
         .await;
-        eventually(async || (server.get("/metrics").await.0 == "HTTP/1.1 200 OK").then_some(())).await;
+        eventually(async || (get("/metrics").await == "HTTP/1.1 200 OK").then_some(())).await;
         server.stop().await;
     }
+}
+
+/// kubelet asks from an address that every process of its machine has.
+#[tokio::test]
+async fn nobody_has_so_many_probes_under_way_on_the_port_for_metrics_that_another_is_refused() {
+    let server = TestServer::start().await;
+    let mut strangers = Vec::new();
+    for _ in 0..140 {
+        let mut narrow = Narrow::connect(server.observation, 0).await;
+        for _ in 0..10 {
+            narrow.ask("GET", "/livez", None).await;
+        }
+        narrow.answered().await;
+        strangers.push(narrow);
+    }
+    assert_eq!(TestServer::http_at(server.observation, "GET", "/livez", "").await.0, "HTTP/1.1 200 OK");
+    drop(strangers);
+    server.stop().await;
+}
+
+/// The HTTP/2 library would keep them for as long as the answer waits, seventy times as large as they were sent.
+#[tokio::test]
+async fn trailers_end_the_connection() {
+    let server = TestServer::start().await;
+    for address in [server.address, server.observation] {
+        let mut narrow = Narrow::connect(address, 0).await;
+        let stream = narrow.begin("GET", "/nothing", true).await;
+        narrow.answered().await;
+        narrow.send(HEADERS, END_HEADERS | END_STREAM, stream, b"\x00\x01a\x00").await;
+        tokio::time::timeout(PATIENCE, narrow.ended()).await.unwrap();
+    }
+    server.stop().await;
+}
+
+/// The HTTP/2 library keeps each for as long as the connection lasts, if that had no window for its answer.
+#[tokio::test]
+async fn a_client_that_cancels_call_after_call_is_asked_to_connect_anew_and_then_cut_off() {
+    let server = TestServer::start().await;
+    let mut narrow = Narrow::connect(server.observation, 1 << 20).await;
+    let mut asked_at = None;
+    for calls in 0..=3 * 256 {
+        let stream = narrow.begin("GET", "/ui", false).await;
+        loop {
+            match narrow.frame().await.0 {
+                HEADERS => break,
+                GOAWAY => asked_at = Some(calls),
+                _ => {}
+            }
+        }
+        narrow.send(RST_STREAM, 0, stream, &[0, 0, 0, 8]).await;
+    }
+    assert!(matches!(asked_at, Some(256 | 257)), "{asked_at:?}");
+    tokio::time::timeout(PATIENCE, narrow.ended()).await.unwrap();
+    assert!(server.get("/metrics").await.1.contains("orlop_client_connections_cut_total 1\n"));
+    server.stop().await;
 }
 
 #[tokio::test]

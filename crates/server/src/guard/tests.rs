@@ -10,22 +10,22 @@ const PING_ACK: &[u8] = b"\x00\x00\x08\x06\x01\x00\x00\x00\x00pingping";
 const HEADERS: &[u8] = b"\x00\x00\x02\x01\x04\x00\x00\x00\x01hh";
 
 /// A client's end, the guarded server's end, and the clock.
-fn connection() -> (DuplexStream, PingGuard<DuplexStream>, ManualClock) {
+fn connection() -> (DuplexStream, FrameGuard<DuplexStream>, ManualClock) {
     let (client, server) = tokio::io::duplex(1 << 16);
     let clock = ManualClock::default();
-    let guard = PingGuard::new(server, Arc::new(clock.clone()), Arc::default());
+    let guard = FrameGuard::new(server, Arc::new(clock.clone()), Conduct::new(Shutdown::new()), Some(2));
     (client, guard, clock)
 }
 
 /// The client sends `bytes`, and the server reads them all.
-async fn send(client: &mut DuplexStream, guard: &mut PingGuard<DuplexStream>, bytes: &[u8]) {
+async fn send(client: &mut DuplexStream, guard: &mut FrameGuard<DuplexStream>, bytes: &[u8]) {
     client.write_all(bytes).await.unwrap();
     let mut read = vec![0; bytes.len()];
     guard.read_exact(&mut read).await.unwrap();
     assert_eq!(read, bytes, "nothing is changed on the way");
 }
 
-async fn answer(guard: &mut PingGuard<DuplexStream>) -> io::Result<()> {
+async fn answer(guard: &mut FrameGuard<DuplexStream>) -> io::Result<()> {
     guard.write_all(PING_ACK).await
 }
 
@@ -96,14 +96,16 @@ proptest! {
         cuts in proptest::collection::vec(1..40usize, 1..40),
     ) {
         let mut bytes = PREFACE.to_vec();
-        let mut expected = Vec::new();
+        let (mut expected, mut has_begun) = (Vec::new(), false);
         for (kind, flags, length) in frames {
             bytes.extend_from_slice(&(length as u32).to_be_bytes()[1..]);
             bytes.extend_from_slice(&[kind, flags, 0, 0, 0, 1]);
             bytes.extend(std::iter::repeat_n(6, length));
             expected.push(match (kind, flags) {
                 (6, 0) => Frame::Ping,
+                (1, _) if std::mem::replace(&mut has_begun, true) => Frame::Trailers,
                 (0 | 1, _) => Frame::Useful,
+                (3, _) => Frame::Reset,
                 _ => Frame::Other,
             });
         }

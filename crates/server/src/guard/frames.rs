@@ -5,13 +5,17 @@ pub(crate) enum Direction {
     FromServer,
 }
 
-/// What a frame is to the one who counts pings.
+/// What a frame is to the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Frame {
     /// A question whether the connection lives.
     Ping,
     /// Headers or data: part of a call or an answer.
     Useful,
+    /// A client's headers for a call that has begun before.
+    Trailers,
+    /// The end of a call that is given up.
+    Reset,
     /// Anything else.
     Other,
 }
@@ -22,6 +26,8 @@ pub(crate) enum Frame {
 pub(crate) struct Frames {
     position: Position,
     header: [u8; HEADER_LEN],
+    /// The stream of the client's newest call; none of the server's frames.
+    newest_stream: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -40,16 +46,17 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADER_LEN: usize = 9;
 const TYPE_DATA: u8 = 0;
 const TYPE_HEADERS: u8 = 1;
+const TYPE_RST_STREAM: u8 = 3;
 const TYPE_PING: u8 = 6;
 const FLAG_ACK: u8 = 1;
 
 impl Frames {
     pub(crate) fn new(direction: Direction) -> Frames {
-        let position = match direction {
-            Direction::FromClient => Position::Preface(0),
-            Direction::FromServer => Position::Header(0),
+        let (position, newest_stream) = match direction {
+            Direction::FromClient => (Position::Preface(0), Some(0)),
+            Direction::FromServer => (Position::Header(0), None),
         };
-        Frames { position, header: [0; HEADER_LEN] }
+        Frames { position, header: [0; HEADER_LEN], newest_stream }
     }
 
     /// Whether the last frame has passed whole and the next has not begun.
@@ -94,10 +101,18 @@ impl Frames {
             self.position = Position::Header(passed + taken);
             return taken;
         }
-        let [high, middle, low, kind, flags, ..] = self.header;
+        let [high, middle, low, kind, flags, stream @ ..] = self.header;
+        // The first bit is reserved.
+        let stream = u32::from_be_bytes(stream) & (u32::MAX >> 1);
         seen(match kind {
             TYPE_PING if flags & FLAG_ACK == 0 => Frame::Ping,
-            TYPE_DATA | TYPE_HEADERS => Frame::Useful,
+            TYPE_HEADERS if self.newest_stream >= Some(stream) => Frame::Trailers,
+            TYPE_HEADERS => {
+                self.newest_stream = self.newest_stream.and(Some(stream));
+                Frame::Useful
+            }
+            TYPE_DATA => Frame::Useful,
+            TYPE_RST_STREAM => Frame::Reset,
             _ => Frame::Other,
         });
         let length = u32::from_be_bytes([0, high, middle, low]);

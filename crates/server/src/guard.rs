@@ -1,4 +1,4 @@
-//! Turns away clients that ask too often whether the connection lives.
+//! Turns away clients for what the HTTP/2 library has no limit for: pings, trailers, and calls that are cancelled.
 //!
 //! The HTTP/2 library answers every PING and has no limit for them. etcd has one, through Go's gRPC: pings that come
 //! within 5 seconds of the last are strikes, unless the server has sent something of use in between; with the third
@@ -6,17 +6,22 @@
 //! same is done here, beside the library, by looking at the frames that pass.
 //!
 //! Different from etcd: a client without calls under way may ping every 5 seconds too (etcd: every 2 hours).
+//!
+//! The library keeps a request's trailers for as long as its answer waits, whether or not anybody will read them. gRPC has none, and Go's
+//! ends a connection on which they come. And it keeps a call that is cancelled while its answer waits for the socket, until that takes
+//! more; and to the connection's end one whose answer waits for the connection's window (h2 0.4.21, `assign_connection_capacity`). Which
+//! calls these are cannot be seen from here, so all count, and after some thousand the client is asked to connect anew.
 
 pub(crate) mod frames;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use base::Clock;
+use base::{Clock, Shutdown};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use frames::{Direction, Frame, Frames};
@@ -26,55 +31,108 @@ const PING_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// What Go's gRPC forgives.
 const STRIKES_MAX: u32 = 2;
 
+/// A connection lasts for as many cancelled calls as it can have at a time, and for so many at least.
+const RESETS_MIN: u32 = 256;
+/// After so many times that it is cut. Who has heard of its end may still cancel all that it has, and what was on its way.
+const RESETS_TIMES_MAX: u32 = 3;
+
 /// A GOAWAY frame: 22 bytes, on no stream; every stream may have been worked on; ENHANCE_YOUR_CALM; and the words by
 /// which Go's gRPC clients know to ping less often from then on.
 const CALM_DOWN: &[u8] =
     b"\x00\x00\x16\x07\x00\x00\x00\x00\x00\x7f\xff\xff\xff\x00\x00\x00\x0btoo_many_pings";
 
-/// A connection whose client may ping only so often.
-pub(crate) struct PingGuard<S> {
+/// What a guard has seen of a client, for who serves the connection.
+pub(crate) struct Conduct {
+    /// Given when the client should be asked to connect anew.
+    worn_out: Shutdown,
+    spoke: AtomicBool,
+    offence: OnceLock<&'static str>,
+}
+
+impl Conduct {
+    pub(crate) fn new(worn_out: Shutdown) -> Arc<Conduct> {
+        Arc::new(Conduct { worn_out, spoke: AtomicBool::new(false), offence: OnceLock::new() })
+    }
+
+    /// Whether the client has sent anything.
+    pub(crate) fn has_spoken(&self) -> bool {
+        self.spoke.load(Ordering::Relaxed)
+    }
+
+    /// Why the guard has ended the connection, unless the client was told.
+    pub(crate) fn offence(&self) -> Option<&'static str> {
+        self.offence.get().copied()
+    }
+}
+
+/// See the module.
+pub(crate) struct FrameGuard<S> {
     stream: S,
     clock: Arc<dyn Clock>,
-    /// Set when the client has sent anything.
-    spoke: Arc<AtomicBool>,
+    conduct: Arc<Conduct>,
     inbound: Frames,
     outbound: Frames,
     last_ping: Option<Duration>,
     /// Something of use was sent since the last ping.
     useful: bool,
     strikes: u32,
-    strikes_max: u32,
+    resets: u64,
+    /// With so many the connection is worn out. Without a number nothing is held against the client.
+    resets_max: Option<u32>,
     /// How much of [`CALM_DOWN`] has been sent.
     said: usize,
 }
 
-impl<S> PingGuard<S> {
-    pub(crate) fn new(stream: S, clock: Arc<dyn Clock>, spoke: Arc<AtomicBool>) -> PingGuard<S> {
-        PingGuard {
+impl<S> FrameGuard<S> {
+    /// `streams_max` is none for a connection whose other end may do as it likes.
+    pub(crate) fn new(
+        stream: S,
+        clock: Arc<dyn Clock>,
+        conduct: Arc<Conduct>,
+        streams_max: Option<u32>,
+    ) -> FrameGuard<S> {
+        FrameGuard {
             stream,
             clock,
-            spoke,
+            conduct,
             inbound: Frames::new(Direction::FromClient),
             outbound: Frames::new(Direction::FromServer),
             last_ping: None,
             useful: false,
             strikes: 0,
-            strikes_max: STRIKES_MAX,
+            resets: 0,
+            resets_max: streams_max.map(|streams_max| streams_max.max(RESETS_MIN)),
             said: 0,
         }
     }
 
-    /// A connection whose other end may ping as often as it likes.
-    pub(crate) fn off(stream: S, clock: Arc<dyn Clock>, spoke: Arc<AtomicBool>) -> PingGuard<S> {
-        PingGuard { strikes_max: u32::MAX, ..PingGuard::new(stream, clock, spoke) }
+    /// Fails with the offence for which the connection ends at once.
+    fn received(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
+        if !bytes.is_empty() && !self.conduct.has_spoken() {
+            self.conduct.spoke.store(true, Ordering::Relaxed);
+        }
+        let Some(resets_max) = self.resets_max.map(u64::from) else { return Ok(()) };
+        let (mut pings, mut has_trailers) = (0, false);
+        self.inbound.pass(bytes, |frame| match frame {
+            Frame::Ping => pings += 1,
+            Frame::Reset => self.resets += 1,
+            Frame::Trailers => has_trailers = true,
+            Frame::Useful | Frame::Other => {}
+        });
+        self.pinged(pings);
+        if self.resets >= resets_max {
+            self.conduct.worn_out.begin();
+        }
+        if has_trailers {
+            Err("it has sent trailers")
+        } else if self.resets > u64::from(RESETS_TIMES_MAX) * resets_max {
+            Err("it goes on cancelling calls, and does not connect anew")
+        } else {
+            Ok(())
+        }
     }
 
-    fn received(&mut self, bytes: &[u8]) {
-        if !bytes.is_empty() && !self.spoke.load(Ordering::Relaxed) {
-            self.spoke.store(true, Ordering::Relaxed);
-        }
-        let mut pings = 0;
-        self.inbound.pass(bytes, |frame| pings += u32::from(frame == Frame::Ping));
+    fn pinged(&mut self, pings: u32) {
         for _ in 0..pings {
             let now = self.clock.now();
             let soon = self.last_ping.is_some_and(|last| now < last + PING_INTERVAL_MIN);
@@ -93,11 +151,11 @@ impl<S> PingGuard<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> PingGuard<S> {
+impl<S: AsyncWrite + Unpin> FrameGuard<S> {
     /// Ends the connection of a client that has struck out, as soon as no frame is half sent. Ready when there is no
     /// reason to.
     fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.strikes <= self.strikes_max || !self.outbound.is_between_frames() {
+        if self.strikes <= STRIKES_MAX || !self.outbound.is_between_frames() {
             return Poll::Ready(Ok(()));
         }
         while let Some(rest) = CALM_DOWN.get(self.said..).filter(|rest| !rest.is_empty()) {
@@ -108,7 +166,7 @@ impl<S: AsyncWrite + Unpin> PingGuard<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for PingGuard<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for FrameGuard<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -117,12 +175,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for PingGuard<S> {
         let guard = self.get_mut();
         let before = buffer.filled().len();
         ready!(Pin::new(&mut guard.stream).poll_read(context, buffer))?;
-        guard.received(buffer.filled().get(before..).unwrap_or_default());
-        Poll::Ready(Ok(()))
+        Poll::Ready(guard.received(buffer.filled().get(before..).unwrap_or_default()).map_err(|offence| {
+            io::Error::new(io::ErrorKind::ConnectionAborted, *guard.conduct.offence.get_or_init(|| offence))
+        }))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for PingGuard<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for FrameGuard<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let guard = self.get_mut();
         ready!(guard.poll_patience(context))?;
