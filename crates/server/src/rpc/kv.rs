@@ -61,6 +61,8 @@ impl KvService {
             let take = || backend.begin_list(&extensions, !is_list(&op) || is_page(&op));
             let values = (!op.keys_only && !op.count_only).then_some(&op.range);
             _turn = Some(backend.begin_read(&extensions, values, take).await?);
+            // How long it has waited is up to the client.
+            backend.access(&extensions).read(&op.range)?;
         }
         backend.metrics.mvcc.ranges.inc();
         match read(backend, &op, serializable, Turns::of(&extensions)).await? {

@@ -174,8 +174,8 @@ impl Lease for LeaseService {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let (_, extensions, LeaseTimeToLiveRequest { id, keys }) = request.into_parts();
-        let access = self.0.access(&extensions);
         let _turn = if keys { self.0.begin_list(&extensions, false).await? } else { None };
+        let access = self.0.access(&extensions);
         let header = self.0.newest_header();
         let lease = LeaseId(id);
         access.ask()?;
@@ -201,9 +201,10 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let access = self.0.access(request.extensions());
-        access.ask()?;
+        self.0.access(request.extensions()).ask()?;
         let _turn = self.0.begin_list(request.extensions(), false).await?;
+        // As it is after the wait.
+        let access = self.0.access(request.extensions());
         let leases = self.0.leases.list().await?;
         for lease in &leases {
             access.read_lease(*lease, &self.0.store.keys)?;

@@ -114,8 +114,11 @@ async fn wait<'a>(
     cursor: &Cursor,
 ) -> Result<[Option<SemaphorePermit<'a>>; 2], Status> {
     let values = cursor.values_ahead();
-    if cursor.is_at_start() {
-        return backend.begin_read(extensions, values, || backend.begin_list(extensions, true)).await;
+    if let Some(range) = cursor.rest().filter(|_| cursor.is_at_start()) {
+        let turns = backend.begin_read(extensions, values, || backend.begin_list(extensions, true)).await?;
+        // How long it has waited is up to the client, and it has no revision yet.
+        backend.access(extensions).read(range)?;
+        return Ok(turns);
     }
     let (Some(caller), Some(turns)) = (extensions.get::<Arc<Caller>>(), Turns::of(extensions)) else {
         return backend.begin_read(extensions, values, || ready(Ok(None))).await;

@@ -69,6 +69,11 @@ impl Cursor {
         }
     }
 
+    /// What is left of the range.
+    pub(super) fn rest(&self) -> Option<&KeyRange> {
+        self.rest.as_ref()
+    }
+
     /// At the revision of `view`, whatever `op` says, and with full pieces from the first one on: a key and its value have
     /// `mean_bytes`.
     pub(crate) fn in_view(backend: Arc<Backend>, op: RangeOp, view: &Arc<View>, mean_bytes: usize) -> Cursor {

@@ -20,6 +20,7 @@ use super::*;
 use crate::clients::{Clients, ROOM_AGAIN_AFTER};
 use crate::config::{ClientLimits, Config};
 use crate::metrics::Metrics;
+use crate::permissions::Permissions;
 use crate::rpc::kv::KvService;
 use crate::server::{Parts, Server};
 use crate::watch::PartitionHistory;
@@ -50,6 +51,10 @@ fn put(number: usize) -> Op {
 }
 
 fn server(store: Store, world: World) -> Server {
+    server_with(None, store, world)
+}
+
+fn server_with(permissions: Option<Permissions>, store: Store, world: World) -> Server {
     let World { engine, clock, random, supervisor } = world;
     let mut registry = Registry::default();
     let metrics = Metrics::new(&mut registry);
@@ -59,7 +64,7 @@ fn server(store: Store, world: World) -> Server {
         clock,
         random,
         supervisor,
-        permissions: None,
+        permissions,
         config: Config { reads_ahead: true, ..Config::default() },
         fleet: None,
         tracing: None,
@@ -295,6 +300,37 @@ async fn streams_take_turns_for_their_pieces_and_leave_half_of_their_clients_roo
     let _watcher = caller.begin_watcher(limits.bytes_per_client_max / 4 * 3).unwrap();
     let mut next = under_way_for(&server, caller.clone()).await;
     assert!(goes_on(&mut next).await, "no waiting gives back what watchers take");
+}
+
+/// How long it waits is up to its client, who would read what is written hours after it may not any more.
+#[tokio::test]
+async fn a_read_whose_permission_is_withdrawn_while_it_waits_for_its_turn_is_refused() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::default()));
+    let (file, supervisor) = (dir.path().join("permissions.toml"), Supervisor::new(Shutdown::new()));
+    std::fs::write(&file, "['*']\nread = ['']").unwrap();
+    let permissions = Permissions::open(file.clone(), clock.clone(), &supervisor).await.unwrap();
+    let (engine, random) = (Arc::new(MemoryEngine::new()), Arc::new(SeededRandom::new(1)));
+    let world = World { engine, clock: clock.clone(), random, supervisor: supervisor.clone() };
+    let store = Store::open(world.clone(), Settings::new(KeySpace::default())).await.unwrap();
+    let backend = server_with(Some(permissions.clone()), store, world).shared.backend.clone();
+    let seat = Clients::new(ClientLimits::default()).connect("192.0.2.1".parse().unwrap()).unwrap();
+    let (caller, mut extensions) = (Caller::new(seat, None), Extensions::new());
+    extensions.insert(caller.clone());
+    let take = || unconstrained(caller.begin_list(true, clock.as_ref())).now_or_never()?.ok();
+    let turns = Vec::from_iter(std::iter::from_fn(take));
+
+    let page = RangeRequest { key: "a".into(), range_end: "z".into(), limit: 1, ..RangeRequest::default() };
+    let service = KvService(backend.clone());
+    let range = service.answer_range(Request::from_parts(MetadataMap::new(), extensions.clone(), page));
+    let mut stream = pieces(backend, extensions, RangeOp::of(KeyRange::all()), false);
+    let withdraw = async {
+        std::fs::write(&file, "['*']\nread = ['/public/']").unwrap();
+        permissions.follow_again(clock.clone(), &supervisor).await;
+        drop(turns);
+    };
+    let (range, piece, ()) = tokio::join!(biased; range, stream.next(), withdraw);
+    let refusals = [range.err(), piece.unwrap().err()].map(|refusal| refusal.map(|status| status.code()));
+    assert_eq!(refusals, [Some(tonic::Code::PermissionDenied); 2]);
 }
 
 #[tokio::test]
