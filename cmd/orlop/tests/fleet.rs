@@ -372,11 +372,16 @@ async fn all_have_the_same_hash_of_a_revision() {
 
     let grant = LeaseGrantRequest { id: 0, ttl: 3600 };
     LeaseClient::new(members[0].connect().await).lease_grant(grant).await.unwrap();
+    let raise = AlarmRequest { action: 1, member_id: 0, alarm: 1 };
+    MaintenanceClient::new(members[0].connect().await).alarm(raise).await.unwrap();
     let of_everything = members.iter().map(|member| async move {
         MaintenanceClient::new(member.connect().await).hash(HashRequest {}).await.unwrap().into_inner().hash
     });
     let of_everything = futures_util::future::join_all(of_everything).await;
-    assert_eq!(of_everything, [of_everything[0]; 3], "though only the leader knows of the lease");
+    assert_eq!(
+        of_everything, [of_everything[0]; 3],
+        "though only the leader knows of the lease, and has the alarm"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,6 +19,7 @@ use tracing::{debug, info, warn};
 use super::convert::{alarm_from_wire, delay_to_wire, member_to_wire};
 use super::protocol::{self, Spoken};
 use super::{Connection, Departure, Peers, remote};
+use crate::backend::Backend;
 use complaining::Complaining;
 pub(crate) use probing::EngineUnreached;
 use probing::Probing;
@@ -340,14 +341,12 @@ fn hear_of(system: &System, alarms: Vec<i32>) {
 
 /// Has the leader say now which alarms are raised: whoever has just raised one is told of it here too. Without an answer in
 /// time it stays at what it said last.
-pub(crate) async fn ask_for_alarms(peers: &Peers, system: &System, clock: &dyn Clock) {
-    if peers.standing.leads_here() {
-        return;
-    }
+pub(crate) async fn ask_for_alarms(Backend { peers, store, clock, .. }: &Backend) {
+    let Some(peers) = peers.as_ref().filter(|peers| !peers.standing.leads_here()) else { return };
     let Some(connection) = peers.standing.link.connection() else { return };
-    match join(peers, connection, false, (clock, ALARMS_TIME_MAX)).await {
+    match join(peers, connection, false, (clock.as_ref(), ALARMS_TIME_MAX)).await {
         Ok(JoinResponse { refusal, alarms, .. }) if refusal == Refusal::None as i32 => {
-            hear_of(system, alarms)
+            hear_of(&store.system, alarms)
         }
         Ok(_) => {}
         Err(error) => debug!(error, "the leader does not say which alarms are raised"),

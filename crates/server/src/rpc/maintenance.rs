@@ -110,9 +110,7 @@ impl Maintenance for MaintenanceService {
         self.0.access(request.extensions()).ask()?;
         // Clients decide by this answer what they may use: a store that cannot be read gives none.
         self.0.check_engine().await.map_err(|error| failure::read(error.into()))?;
-        if let Some(peers) = &self.0.peers {
-            ask_for_alarms(peers, &self.0.store.system, self.0.clock.as_ref()).await;
-        }
+        ask_for_alarms(&self.0).await;
         Ok(Response::new(self.status_now()))
     }
 
@@ -130,6 +128,7 @@ impl Maintenance for MaintenanceService {
         self.0.access(request.extensions()).administer()?;
         let _turn = self.0.begin_list(request.extensions(), false).await?;
         let begun = self.0.clock.now();
+        ask_for_alarms(&self.0).await;
         let hash = hash::of_everything(&self.0).await.map_err(failure::read)?;
         self.0.metrics.maintenance.hash_secs.observe(self.0.clock.now().saturating_sub(begun));
         Ok(Response::new(HashResponse { header: self.0.header(hash.newest), hash: hash.hash }))
