@@ -149,6 +149,12 @@ impl App {
         };
         let Credentials { tls, peer_tls, connector, permissions } = credentials.clone();
         let listeners = sockets.listeners(tls.as_ref(), peer_tls.as_ref());
+        let peer_urls = advertised_to_peers(config, &listeners);
+        let peer_url = peer_urls.first().cloned().unwrap_or_default();
+        // Not who comes back: it goes on with the files that were right last.
+        if past.credentials.is_none() {
+            credentials.check_for_peers(&peer_url).await?;
+        }
         warn_of_the_clear(config);
         warn_of_one_authority(config);
         let mut registry = Registry::default();
@@ -156,8 +162,6 @@ impl App {
         let engine = open_engine(config, (&world, &past), &metrics, &listeners).await?;
         let engine = metrics.measured(engine, world.clock.clone());
         let advertised = advertised(&config.advertise_client_urls, urls(&listeners, Serves::Everything));
-        let peer_urls = advertised_to_peers(config, &listeners);
-        let peer_url = peer_urls.first().cloned().unwrap_or_default();
         let presence = Presence { name: config.name.clone(), peer_url, started_at: past.started_at };
         let opened = open_store(config, &world, (&engine, supervisor), (&listeners, presence)).await;
         let (store, candidate) = match opened {

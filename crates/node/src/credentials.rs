@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use base::{Clock, Supervisor};
+use fleet::PeerUrl;
 use server::Permissions;
 use server::tls::{TlsAcceptor, TlsConnector};
 
@@ -48,6 +49,14 @@ impl Credentials {
             None => None,
         };
         Ok(Credentials { tls, peer_tls, connector, permissions })
+    }
+
+    /// Fails if the other servers would not believe this one at `url`.
+    pub(crate) async fn check_for_peers(&self, url: &str) -> Result<(), StartError> {
+        match (&self.connector, url.parse::<PeerUrl>()) {
+            (Some(connector), Ok(url)) if url.is_secure() => Ok(connector.check_is_for(url.host()).await?),
+            _ => Ok(()),
+        }
     }
 
     /// Takes what has changed since the supervisor before has ended, and has tasks of this one follow the files.

@@ -222,6 +222,20 @@ async fn with_certificates_only_servers_of_the_authority_are_let_in_and_believed
     assert_eq!(get(&to_follower, "k").await.as_deref(), Some("1"));
 }
 
+/// It would be ready behind the leader of before, and an update would go on until nobody is left whom the others believe.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_whose_certificate_is_not_for_its_url_does_not_start() {
+    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let authority = Authority::new(dir.path());
+    let [cert, key, trusted] = authority.flags("a", &authority);
+    let (free, url) =
+        ("--listen-peer-urls=https://127.0.0.1:0", "--advertise-peer-urls=https://orlop-0:2380");
+    let store =
+        ["--engine=tikv", &cluster.endpoints(), &cluster.prefix(), "--listen-client-urls=http://127.0.0.1:0"];
+    let (code, log) = Program::start(&[&store[..], &[&cert, &key, &trusted, free, url]].concat()).end();
+    assert!(code == Some(1) && log.contains("orlop-0") && log.contains("--advertise-peer-urls"), "{log}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_that_comes_back_goes_on_with_the_certificate_that_was_right_last() {
     let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());

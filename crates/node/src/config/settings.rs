@@ -110,7 +110,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         family: Family::Etcd,
         summary: "The certificate that the other servers are shown, PEM",
         detail: "Used on both sides of a connection: it has to be good for a server under the host of \
-                 `--advertise-peer-urls`, and for a client. This and the two other `--peer-` files are read again after a \
+                 `--advertise-peer-urls`, or the server does not start, and for a client. This and the two other `--peer-` files are read again after a \
                  change, for new connections. All three have to be given, or none.",
         set: |config, value| values::file(value).map(|file| config.peer_tls.cert_file = file),
     },

@@ -6,8 +6,9 @@ use base::{Clock, Supervisor};
 use fleet::{Secure, Stream};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, verify_server_name};
 use rustls::pki_types::ServerName;
+use rustls::server::ParsedCertificate;
 use tokio::net::TcpStream;
 
 use super::files::{TlsError, certificates, private_key, roots_of};
@@ -43,6 +44,23 @@ impl TlsConnector {
     /// Reads the files, so that there is something to go on with. Fails when they cannot be used, and never could.
     pub async fn prepare(&self) -> Result<(), TlsError> {
         self.config().await.map(drop)
+    }
+
+    /// Fails unless this server's certificate is for `host`: the others would not believe it there, and nobody tells it so.
+    pub async fn check_is_for(&self, host: &str) -> Result<(), TlsError> {
+        let file = self.0.cert_file.clone();
+        let chain = blocking(move || certificates(&file)).await?;
+        let own = chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
+        let verified =
+            own.zip(ServerName::try_from(host).ok()).map(|(own, name)| verify_server_name(&own, &name));
+        // What cannot be read is refused where it is used.
+        verified.transpose().map(drop).map_err(|error| {
+            let reason = format!(
+                "it is not for {host}, where the other servers are told to connect ({error}): have that among its alternative \
+                 names, or change --advertise-peer-urls"
+            );
+            TlsError::content(&self.0.cert_file, reason)
+        })
     }
 
     /// Has a task of `supervisor` read the files again within a second of a change. Connections are too rare for that: the

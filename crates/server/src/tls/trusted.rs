@@ -15,7 +15,9 @@ use x509_cert::der::asn1::OctetString;
 use x509_cert::der::oid::AssociatedOid as _;
 use x509_cert::der::oid::db::rfc5280::{ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH};
 use x509_cert::ext::Extensions;
-use x509_cert::ext::pkix::{AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage};
+use x509_cert::ext::pkix::{
+    AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectKeyIdentifier,
+};
 
 use super::authorities::Authority;
 use super::files::{TlsError, certificates, roots_of};
@@ -37,6 +39,7 @@ impl Trusted {
         let all = certificates(file)?;
         // A list that cannot be read is refused where it is put to use.
         let lists: Vec<_> = crls.iter().filter_map(|list| CertificateList::from_der(list).ok()).collect();
+        refuse_misspelled(file, &all, &lists)?;
         let (mut authorities, mut pinned, mut has_revoked) = (Vec::new(), Vec::new(), false);
         for der in &all {
             let parsed = CertificateInner::<Raw>::from_der(der).inspect_err(|error| {
@@ -66,6 +69,35 @@ impl Trusted {
         }
         Ok(Trusted { all: roots_of(file, all)?, authorities, pinned })
     }
+}
+
+/// Fails for a list of one of these `certificates` that webpki would not take for its: that compares the bytes of names, where etcd goes by
+/// serial numbers alone.
+fn refuse_misspelled(
+    file: &Path,
+    certificates: &[CertificateDer<'_>],
+    lists: &[CertificateList<Raw>],
+) -> Result<(), TlsError> {
+    let parsed = Vec::from_iter(certificates.iter().flat_map(|der| CertificateInner::<Raw>::from_der(der)));
+    let all = || parsed.iter().map(CertificateInner::tbs_certificate);
+    let lists = lists.iter().map(|list| &list.tbs_cert_list);
+    for list in lists.filter(|list| all().all(|own| *own.subject() != list.issuer)) {
+        let key = signing_key(list.crl_extensions.as_ref());
+        let is_meant = |own: &&TbsCertificateInner<Raw>| match (&key, own.get_extension()) {
+            // Another one of that name may have been before it.
+            (Some(key), Ok(Some((_, SubjectKeyIdentifier(id))))) => id == *key,
+            _ => own.subject().to_string() == list.issuer.to_string(),
+        };
+        if let Some(meant) = all().find(is_meant) {
+            let reason = format!(
+                "a list in --client-crl-file is of the authority {}, but encodes that name otherwise, and would take nothing back: \
+                 make it with the tool that has made the authority's certificate",
+                meant.subject()
+            );
+            return Err(TlsError::content(file, reason));
+        }
+    }
+    Ok(())
 }
 
 fn validity(certificate: &TbsCertificateInner<Raw>) -> RangeInclusive<UnixTime> {

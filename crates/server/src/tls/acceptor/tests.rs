@@ -185,6 +185,21 @@ async fn what_the_authority_has_taken_back_is_refused() {
 }
 
 #[tokio::test]
+async fn a_list_that_would_not_count_because_it_spells_its_authority_otherwise_is_refused() {
+    let files = Files::new();
+    let list = files.authority.spelled_otherwise().revocation_list(&[&files.authority.client("bad")]);
+    fs::write(files.path("crl.pem"), list.pem().unwrap()).unwrap();
+    let settings = TlsSettings { crl_file: Some(files.path("crl.pem")), ..files.mutual() };
+    let read = TlsAcceptor::read(settings.clone(), Arc::new(ManualClock::default())).await;
+    let said = read.err().unwrap().to_string();
+    assert!(said.contains("CN=the authority") && said.contains("would take nothing back"), "{said}");
+    // Not that of one before it, with another key.
+    let before = Authority::new("the authority").spelled_otherwise();
+    fs::write(files.path("crl.pem"), before.revocation_list(&[]).pem().unwrap()).unwrap();
+    acceptor(settings).await;
+}
+
+#[tokio::test]
 async fn every_list_counts_for_the_authority_that_signed_it_and_for_no_other_of_its_name() {
     let (files, next) = (Files::new(), Authority::new("the authority"));
     let first = &files.authority;

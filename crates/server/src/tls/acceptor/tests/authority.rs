@@ -59,6 +59,16 @@ impl Authority {
         Authority { issuer: CertifiedIssuer::self_signed(params, key).unwrap(), serial: AtomicU64::new(1) }
     }
 
+    /// With the key of this one, and its name as a PrintableString: as Go's `CreateCRL` makes it of openssl's UTF8String.
+    pub(super) fn spelled_otherwise(&self) -> Authority {
+        let name = crate::tls::ClientName::of(&self.der()).unwrap();
+        let mut params = authority(name.as_str());
+        let printable = rcgen::DnValue::PrintableString(name.as_str().try_into().unwrap());
+        params.distinguished_name.push(DnType::CommonName, printable);
+        let key = KeyPair::from_pem(&self.issuer.key().serialize_pem()).unwrap();
+        Authority { issuer: CertifiedIssuer::self_signed(params, key).unwrap(), serial: AtomicU64::new(1) }
+    }
+
     /// A client's certificate that has signed itself, and whose key goes on to sign others.
     pub(super) fn pretended(name: &str, is_ca: IsCa) -> Authority {
         let mut params = client(&[name], &[]);
