@@ -75,6 +75,11 @@ impl SharedLog {
         }
     }
 
+    /// Whether somebody has the log just now, here or as its owner.
+    pub(crate) fn is_taken(&self) -> bool {
+        self.is_away() || self.log.try_lock().is_err()
+    }
+
     /// Has the partition fetched, if it is away, for who is about to hold it together with others.
     pub(crate) fn fetch_ahead(&self) {
         if self.is_away() {

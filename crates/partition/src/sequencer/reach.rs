@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use base::{PlantedBug, Supervisor, TaskKind, is_planted};
 use layout::map::PartitionMap;
@@ -14,6 +15,9 @@ use crate::events::LOGS_AT_ONCE_MAX;
 use crate::route::{only_touched, touched};
 use crate::shared_log::{HeldLog, STRANDED, SharedLog, WantedFor};
 use crate::source::Source;
+
+/// How often it is looked whether logs that are waited for will come.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// See the module.
 pub(crate) enum Reach {
@@ -52,7 +56,15 @@ impl Sequencer {
         }
         loop {
             let (places, count) = self.shared.look_up(|map| (touched_by(&commands, map), map.count()));
-            match hold_all(places.into_iter().filter_map(|place| logs.at(place)).collect()).await {
+            let held = tokio::select! {
+                biased;
+                held = hold_all(places.iter().filter_map(|&place| logs.at(place)).collect()) => held,
+                () = self.waits_in_vain(&commands, &places) => {
+                    self.sift(&mut commands, &mut Vec::new());
+                    continue;
+                }
+            };
+            match held {
                 Some(held) if self.shared.look_up(PartitionMap::count) == count => {
                     return Some((held, commands));
                 }
@@ -62,6 +74,18 @@ impl Sequencer {
                     let stranded = TxnFailure::Unavailable(STRANDED.to_owned());
                     self.refuse(&mut commands, (logs, SharedLog::is_stranded), &stranded);
                 }
+            }
+        }
+    }
+
+    /// Completes when a command was given up, or one of these logs is out of reach. A batch that is stuck holds its log for as long as a
+    /// region is down, and nobody writes to those that are held while that one is waited for.
+    async fn waits_in_vain(&self, commands: &[Command], places: &BTreeSet<usize>) {
+        loop {
+            self.shared.clock.sleep(LOOK_AGAIN_AFTER).await;
+            if commands.iter().any(Command::is_abandoned) || places.iter().any(|&at| self.cannot_be_held(at))
+            {
+                return;
             }
         }
     }

@@ -27,10 +27,14 @@ impl Sequencer {
         let is_down = |log: &HeldLog| unavailable.contains(&log.next_key());
         let down =
             BTreeSet::from_iter(held.iter().filter(|log| is_down(log)).map(|log| log.partition().place()));
+        let in_hand = BTreeSet::from_iter(held.iter().map(|log| log.partition().place()));
+        let is_held = |place| in_hand.contains(&place);
         let needs_log = |command: &Command| match self.reaches_all() {
             true => {
                 let touched = self.shared.look_up(|map| touched_by(from_ref(command), map));
-                touched.into_iter().any(|place| down.contains(&place) || self.cannot_be_fetched(place))
+                touched
+                    .into_iter()
+                    .any(|place| down.contains(&place) || !is_held(place) && self.cannot_be_held(place))
             }
             false => !down.is_empty() && self.may_change(command),
         };
@@ -46,10 +50,11 @@ impl Sequencer {
         commands.len() + held.len() < before
     }
 
-    /// Whether the partition at `place` would be stranded if it were fetched from its owner, and others be held in vain meanwhile.
-    fn cannot_be_fetched(&self, place: usize) -> bool {
+    /// Whether others would be held in vain while the log at `place` is waited for: it would be stranded if it were fetched from its owner,
+    /// and a batch that has it here may be stuck.
+    pub(super) fn cannot_be_held(&self, place: usize) -> bool {
         let Reach::All(logs) = &self.reach else { return false };
-        logs.at(place).is_some_and(|log| log.is_away() && !log.is_stranded())
+        logs.at(place).is_some_and(|log| log.is_taken() && !log.is_stranded())
             && self.shared.is_log_unavailable(place)
     }
 

@@ -1,7 +1,9 @@
 //! Several partitions, each with a log of its own that is written while others are: one order of revisions all the same.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use base::ManualClock;
 use engine::fault::{CommitFault, ReadFault};
 use engine::{Batch, Engine};
 use futures_util::FutureExt;
@@ -421,6 +423,30 @@ async fn what_was_given_up_while_it_waited_for_the_log_of_a_stuck_partition_is_n
     });
     settle().await;
     assert_eq!(machine.store.keys.key_count(), 1);
+}
+
+#[tokio::test]
+async fn nor_does_it_go_on_holding_the_logs_of_other_partitions() {
+    let clock = Arc::new(ManualClock::default());
+    let machine = Machine::start_by(clock.clone(), halves(retentive())).await;
+    let stuck = machine.engine.hold_next_commit();
+    let both = ["b", "z"].map(|key| put_op(key, "given up", LeaseId::NONE)).to_vec();
+    tokio::join!(machine.put("y", "1"), async {
+        stuck.reached().await;
+        tokio::select! {
+            biased;
+            done = machine.txn(Txn { success: both, ..Txn::default() }) => panic!("{done:?}"),
+            () = settle() => {}
+        }
+        clock.advance(Duration::from_millis(500));
+        let written = machine.engine.hold_next_answer();
+        tokio::join!(machine.put("a", "1"), async {
+            settle().await;
+            assert!(written.reached().now_or_never().is_some());
+            written.release();
+            stuck.release();
+        });
+    });
 }
 
 /// The sequencer that has met this ends. The one of `z` alone is still there while the process drains.

@@ -172,6 +172,31 @@ async fn nor_do_the_others_fail_when_the_one_that_touches_it_is_gone_before_thei
 }
 
 #[tokio::test]
+async fn nor_is_anybody_held_up_by_one_that_waits_for_a_log_with_a_batch_that_is_stuck_there() {
+    for is_known_before in [true, false] {
+        let clock = Arc::new(ManualClock::default());
+        let machine = Machine::start_by(clock.clone(), narrow(&["f", "m"])).await;
+        let take_down = || machine.engine.take_down([space().log_span(PartitionId::at(2), Slot(0)).into()]);
+        let _stuck = machine.engine.hold_next_commit();
+        let (mut before, mut needy) = (pin!(machine.put("z", "0")), pin!(machine.txn(both("a", "z"))));
+        assert!(waits(&mut before).await);
+        if !is_known_before {
+            assert!(waits(&mut needy).await);
+        }
+        take_down();
+        machine.engine.get_impatiently(&[space().log_key(PartitionId::at(2), Slot(1))]).await.unwrap_err();
+        assert!(waits(&mut needy).await);
+        if !is_known_before {
+            clock.advance(SECOND);
+        }
+        let written = machine.engine.hold_next_answer();
+        // Its answer waits for the revision below.
+        assert!(waits(&mut pin!(machine.txn(both("b", "g")))).await);
+        assert!(written.reached().now_or_never().is_some(), "known before: {is_known_before}");
+    }
+}
+
+#[tokio::test]
 async fn a_lease_keeps_its_keys_there_and_fails_nobody_who_shares_the_batch() {
     let machine = machine_with_leased(["b", "z"]).await;
     machine.engine.take_down([index_of("b")]);
