@@ -1,6 +1,7 @@
 //! Which partition which user keys belong to, and belonged to.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use model::{Key, KeyRange, Revision};
@@ -168,11 +169,31 @@ impl PartitionMap {
 
     /// The places of the partitions that may have keys in `range`.
     pub fn overlapping(&self, range: &KeyRange) -> impl Iterator<Item = usize> {
-        let first = if range.is_empty() { self.count() } else { self.position(range.start()) };
-        let of_first = self.partitions.get(first).into_iter();
-        let starts_inside = |of: &&Partition| range.compare_to_end(&of.start).is_lt();
-        let behind = self.partitions.iter().skip(first + 1).take_while(starts_inside);
-        of_first.chain(behind).map(|partition| partition.id.place())
+        self.places_in(self.stretch(range))
+    }
+
+    /// Where these partitions are among all, in the order of their keys. Two searches, however many they are.
+    pub fn stretch(&self, range: &KeyRange) -> Range<usize> {
+        if range.is_empty() {
+            return 0..0;
+        }
+        let Range { start, end: second } = self.stretch_of_key(range.start());
+        let behind = self.partitions.get(second..).unwrap_or_default();
+        let starts_inside = |of: &Partition| range.compare_to_end(&of.start).is_lt();
+        // Most ranges end in their first one.
+        let is_longer = behind.first().is_some_and(starts_inside);
+        start..second + if is_longer { behind.partition_point(starts_inside) } else { 0 }
+    }
+
+    /// As [`PartitionMap::stretch`], of one key.
+    pub fn stretch_of_key(&self, key: &[u8]) -> Range<usize> {
+        let position = self.position(key);
+        position..position + 1
+    }
+
+    /// The places of the partitions of a [stretch](PartitionMap::stretch).
+    pub fn places_in(&self, stretch: Range<usize>) -> impl Iterator<Item = usize> + use<'_> {
+        self.partitions.get(stretch).unwrap_or_default().iter().map(|partition| partition.id.place())
     }
 
     /// The places of the partitions in whose logs changes of keys in `range` may be, from the revision `from` on.

@@ -3,6 +3,7 @@ mod answered;
 mod leases;
 mod put_off;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use base::{Clock, PlantedBug, before, is_planted};
@@ -266,8 +267,8 @@ impl UserKeys {
         let weight_bytes = weight_of(&txn);
         let (commands, partitions) =
             self.shared.look_up(|map| (self.commands.for_txn(&txn, map), map.count()));
-        // One that deletes more is refused.
-        let doomed_keys = self.keys_in_deleted_ranges(&txn).min(self.shared.batch.txn_changes_max);
+        let mut doomed_keys = 0;
+        let _ = self.count_doomed(&txn, &mut doomed_keys);
         let command = |reply| Command::Txn(txn, Reply { doomed_keys, partitions, ..reply });
         Ok((self.ask(&commands, weight_bytes, command).await?, pin))
     }
@@ -417,14 +418,24 @@ impl UserKeys {
         self.shared.subscribe()
     }
 
-    /// Of both branches. Deletions of single keys, which is all that Kubernetes makes, do not look at the index.
-    fn keys_in_deleted_ranges(&self, txn: &Txn) -> usize {
-        let of_op = |op: &Op| match op {
-            Op::Delete(DeleteOp { range, .. }) if !range.is_single() => self.keys_in(range),
-            Op::Txn(nested) => self.keys_in_deleted_ranges(nested),
-            Op::Range(_) | Op::Put(_) | Op::Delete(_) => 0,
-        };
-        txn.success.iter().chain(&txn.failure).map(of_op).sum()
+    /// Adds the `keys` in the ranges that either branch deletes, until they are all there are, or as many as one may delete. Deletions of
+    /// single keys, which is all that Kubernetes makes, do not look at the index.
+    fn count_doomed(&self, txn: &Txn, keys: &mut usize) -> ControlFlow<()> {
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                Op::Delete(DeleteOp { range, .. }) if !range.is_single() => {
+                    let keys_max =
+                        self.shared.state.read().index.len().min(self.shared.batch.txn_changes_max);
+                    *keys = keys_max.min(*keys + self.keys_in(range));
+                    if *keys == keys_max {
+                        return ControlFlow::Break(());
+                    }
+                }
+                Op::Txn(nested) => self.count_doomed(nested, keys)?,
+                Op::Range(_) | Op::Put(_) | Op::Delete(_) => {}
+            }
+        }
+        ControlFlow::Continue(())
     }
 
     fn keys_in(&self, range: &KeyRange) -> usize {
