@@ -106,6 +106,36 @@ async fn a_hundred_partitions_more_cost_a_takeover_one_commit_and_a_look_at_each
     assert_eq!([of_100_more(false, reads).await, of_100_more(true, reads).await], [200, 0]);
 }
 
+/// How many calls of the engine lie one behind the other between a leader's last record and the moment that the next one takes writes.
+async fn calls_in_a_row(partitions: u64) -> u32 {
+    const CALL: Duration = Duration::from_millis(1);
+    let engine = Arc::<Troubled>::default();
+    let leader = leader_of(partitions, &engine).await;
+    let (next, candidate, way) = follower(&engine, 1).await;
+    next.replica.logs_end_at(leader.assignments().ends());
+    leader.system.give_up();
+    // tokio's time moves only when nothing else can.
+    let rest = || tokio::time::sleep(CALL);
+    rest().await;
+    way.script_reads([ReadFault::Delay(CALL); 1000]);
+    way.script_commits([CommitFault::Delay(CALL); 1000]);
+    let (mut leading, mut calls) = (pin!(candidate.lead()), 0);
+    loop {
+        tokio::select! {
+            biased;
+            led = &mut leading => return led.map(|()| calls).unwrap(),
+            () = rest() => engine.clock.advance(CALL),
+        }
+        calls += 1;
+    }
+}
+
+/// Nobody writes meanwhile. On TiKV a snapshot is one round trip, a read two and a commit four.
+#[tokio::test(start_paused = true)]
+async fn a_thousand_partitions_are_taken_over_in_as_few_calls_in_a_row_as_two() {
+    assert_eq!([calls_in_a_row(2).await, calls_in_a_row(1000).await], [19, 19]);
+}
+
 /// Does something `meanwhile`, when a candidate is about to commit the takeovers of the user keys.
 async fn before_the_takeovers<T>(way: &FaultEngine, meanwhile: impl Future<Output = T>) -> T {
     // The takeover of the system partition, and the first heartbeat.
