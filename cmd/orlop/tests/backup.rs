@@ -743,6 +743,49 @@ async fn a_backup_is_restored_on_tikv_and_never_over_a_store() {
 
 #[cfg(feature = "cluster-tests")]
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_that_has_not_begun_does_not_say_that_no_server_starts_there() {
+    let (cluster, temp) = (cluster::Cluster::with_faults(), tempfile::tempdir().unwrap());
+    let (_server, address, _) = start(&temp.path().join("old")).await;
+    let file = temp.path().join("a.backup");
+    succeeded(&backup(&address, &file, &[]));
+    cluster.admin("/inject?method=KvPrewrite&kind=diskfull&count=1000000");
+    let name = file.display().to_string();
+    let said =
+        failed(&output(&["restore", &name, "--engine=tikv", &cluster.endpoints(), &cluster.prefix()], &[]));
+    assert!(said.contains("start no server there") && !said.contains("delete"), "{said}");
+}
+
+/// At a revision that the index has forgotten, the keys are those that the engine has records of.
+#[cfg(feature = "cluster-tests")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_fails_that_lacks_a_key_which_the_engine_has_lost() {
+    use engine::Engine;
+
+    let (cluster, temp) = (cluster::Cluster::start(), tempfile::tempdir().unwrap());
+    let [server] = members::members(&cluster, ["a"]).await;
+    let channel = server.connect().await;
+    fill(&channel).await;
+    let lost = all(&channel).await.kvs.pop().unwrap();
+    let (file, partial) = (temp.path().join("a.backup"), temp.path().join("a.backup.partial"));
+    succeeded(&backup(&server.address, &file, &[]));
+    let whole = std::fs::read(&file).unwrap();
+    std::fs::remove_file(&file).unwrap();
+    std::fs::write(&partial, &whole[..whole.len() / 2]).unwrap();
+    put(&channel, "/later", b"x", 0).await;
+    drop((channel, server));
+
+    let (engine, space) = cluster.engine().await;
+    let mut batch = engine::Batch::new();
+    batch.delete(space.object_key(&lost.key, model::Revision::new(lost.mod_revision)));
+    engine.commit(batch).await.unwrap();
+    let [server] = members::members(&cluster, ["b"]).await;
+    let said = failed(&backup(&server.address, &file, &["--resume"]));
+    assert!(said.contains("98 keys of the 99") && said.contains("orlop check"), "{said}");
+    assert!(!file.exists() && !partial.exists());
+}
+
+#[cfg(feature = "cluster-tests")]
+#[tokio::test(flavor = "multi_thread")]
 async fn several_servers_on_tikv_are_backed_up_through_any_of_them() {
     let temp = tempfile::tempdir().unwrap();
     let [sunday, monday] = ["sunday", "monday"].map(|day| temp.path().join(format!("{day}.backup")));

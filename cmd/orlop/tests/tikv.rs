@@ -58,10 +58,7 @@ async fn ready(address: &str) {
 
 /// Writes who the store under the cluster's prefix is, whatever was there.
 async fn with_identity(cluster: &Cluster, identity: Identity) -> (TikvEngine, KeySpace) {
-    let value = |flag: String| flag.split_once('=').unwrap().1.to_owned();
-    let engine =
-        TikvEngine::connect(engine_tikv::Config::new(vec![value(cluster.endpoints())])).await.unwrap();
-    let space = KeySpace::new(&value(cluster.prefix())).unwrap();
+    let (engine, space) = cluster.engine().await;
     let mut batch = Batch::new();
     batch.put(space.identity_key(), space.encode_identity(identity));
     engine.commit(batch).await.unwrap();

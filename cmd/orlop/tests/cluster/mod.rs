@@ -6,6 +6,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 
 use base::{Random, SystemRandom};
+use engine_tikv::TikvEngine;
+use layout::KeySpace;
 use tempfile::TempDir;
 
 use crate::clients::http;
@@ -193,6 +195,12 @@ impl Cluster {
     /// The flag for keys that nobody else has.
     pub fn prefix(&self) -> String {
         format!("--key-prefix={}", self.prefix)
+    }
+
+    /// A way to the records of the store, behind the back of its servers.
+    pub async fn engine(&self) -> (TikvEngine, KeySpace) {
+        let engine = TikvEngine::connect(engine_tikv::Config::new(vec![self.pd.clone()])).await.unwrap();
+        (engine, KeySpace::new(&self.prefix).unwrap())
     }
 }
 

@@ -113,6 +113,7 @@ async fn backup(arguments: &BackupArguments) -> Result<(PathBuf, Head, Totals), 
             Resumed::Part(begun) => begun,
             Resumed::Whole(file, head, totals) => {
                 source.is_of(head.cluster_id).await?;
+                check_complete(&head, totals, &target)?;
                 target.keep(file)?;
                 return Ok((target.file().to_owned(), head, totals));
             }
@@ -152,6 +153,15 @@ async fn finish(
     copied.map_err(|failure| failure.left(&target))?;
     let Begun { head, writer, .. } = begun;
     let (out, totals) = writer.finish().map_err(|error| target.write_failure(error).left(&target))?;
+    check_complete(&head, totals, &target)?;
     target.keep(out.file)?;
     Ok((target.file().to_owned(), head, totals))
+}
+
+/// The server has counted by its index. At a revision which that has forgotten it lists what the engine has records of, and does not notice one that is lost.
+fn check_complete(head: &Head, totals: Totals, target: &Target) -> Result<(), BackupFailure> {
+    match totals.keys == head.keys {
+        true => Ok(()),
+        false => Err(BackupFailure::Incomplete { sent: totals.keys, counted: head.keys }.left(target)),
+    }
 }

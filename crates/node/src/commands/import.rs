@@ -16,8 +16,8 @@ use super::OutputFormat;
 use super::splits::SplitArguments;
 use super::store::StoreArguments;
 use crate::console;
-use failure::ImportCommandFailure;
 pub(super) use failure::MAY_BE_STORE;
+use failure::{ImportCommandFailure, LoadFailure};
 use load::{Loaded, Survey};
 use progress::Progress;
 
@@ -116,7 +116,7 @@ async fn import(arguments: &ImportArguments) -> Result<Loaded, ImportCommandFail
 
     let founding = arguments.store.found(&arguments.splits).await?;
     let loaded = async {
-        let import = founding.import().await?;
+        let import = founding.import().await.map_err(LoadFailure::NotBegun)?;
         progress.phase("writing the keys");
         survey.load(&snapshot, import, revision, &mut progress).await
     };

@@ -94,6 +94,8 @@ enum RestoreFailure {
     Revision(i64),
     #[error("{place}: {source}")]
     Occupied { place: String, source: ImportFailure },
+    #[error("{source}; nothing was restored to {place}: run this again, and start no server there before")]
+    NotBegun { place: String, source: ImportFailure },
     #[error(
         "{source}; what is in {place} is not finished, and no server starts on it: delete it, or on TiKV take another \
          --key-prefix"
@@ -181,7 +183,7 @@ async fn restore(arguments: &RestoreArguments) -> Result<(Checked, Revision), Re
         Err(source @ (ImportFailure::NotEmpty | ImportFailure::Unfinished)) => {
             Err(RestoreFailure::Occupied { place, source })
         }
-        Err(source) => Err(RestoreFailure::Import { place, source }),
+        Err(source) => Err(RestoreFailure::NotBegun { place, source }),
     };
     founding.engine.close().await;
     loaded.map(|()| (checked, revision))

@@ -260,6 +260,10 @@ impl View {
                     return Ok((found, Some(version.key.clone())));
                 }
                 let next = match meta {
+                    Some(meta) if meta.mod_revision != version.revision => {
+                        let lost = self.shared.space.object_key(version.key.as_slice(), meta.mod_revision);
+                        return Err(self.shared.values.explain_absence(snapshot, &lost, self.revision).await);
+                    }
                     Some(meta) => Some(version.found(meta, None, limits.keys_only)),
                     None => {
                         self.live_version(snapshot, version, records.next().flatten(), limits.keys_only)
@@ -296,7 +300,7 @@ impl View {
             } else if !room.keys_only {
                 bytes += record_bytes;
             }
-            let meta = newest.filter(|newest| newest.mod_revision == version.revision);
+            let meta = newest.filter(|newest| newest.mod_revision <= self.revision);
             known.push(meta);
             if meta.is_none() {
                 (unknown, unknown_bytes) = (unknown + 1, unknown_bytes + value_len);

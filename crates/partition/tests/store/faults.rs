@@ -303,6 +303,21 @@ async fn a_value_that_the_index_names_and_the_engine_lost_is_damage_and_not_an_a
 }
 
 #[tokio::test]
+async fn nor_does_the_version_before_it_stand_in_at_a_revision_that_the_index_has_forgotten() {
+    let machine = Machine::start(forgetful()).await;
+    for (key, value) in [("a", "old"), ("a", "lost"), ("b", "1"), ("b", "2")] {
+        machine.put(key, value).await;
+    }
+    let machine = machine.restart().await;
+    let mut batch = engine::Batch::new();
+    batch.delete(crate::common::space().object_key(b"a", Revision::new(3)));
+    engine::Engine::commit(machine.engine.as_ref(), batch).await.unwrap();
+    let view = machine.store.keys.view(model::ReadRevision::At(Revision::new(4))).await.unwrap();
+    let failure = view.range(&RangeOp::of(KeyRange::all())).await.unwrap_err();
+    assert!(matches!(failure, ReadFailure::Corrupt(_)), "{failure}");
+}
+
+#[tokio::test]
 async fn a_slot_that_the_engine_lost_is_damage_and_not_a_gap_in_the_history() {
     for lost in 2..=7 {
         let machine = Machine::start(forgetful()).await;

@@ -32,6 +32,10 @@ pub(crate) enum BackupFailure {
     Silent(u64),
     #[error("the server ended the list of keys early")]
     Early,
+    #[error(
+        "the server has sent {sent} keys of the {counted} that it had counted: `orlop check` tells whether records are lost"
+    )]
+    Incomplete { sent: u64, counted: u64 },
     #[error("{} exists already, and a backup overwrites nothing: choose another name", .0.display())]
     Exists(PathBuf),
     #[error(
@@ -129,6 +133,7 @@ impl BackupFailure {
             | BackupFailure::Early
             | BackupFailure::File { .. }
             | BackupFailure::Refused(_)
+            | BackupFailure::Incomplete { .. }
             | BackupFailure::Since { .. }) => {
                 // There is nothing to go on with, or it would come to the same end.
                 target.discard();

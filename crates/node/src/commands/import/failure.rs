@@ -79,6 +79,14 @@ pub(crate) enum ImportCommandFailure {
         /// What is there.
         source: ImportFailure,
     },
+    /// The place could not be looked at or claimed: a server would found an empty store there.
+    #[error("{source}; nothing was imported to {place}: run this again, and start no server there before")]
+    NotBegun {
+        /// What to call the place.
+        place: String,
+        /// Why not.
+        source: ImportFailure,
+    },
     /// What was written cannot be served.
     #[error(
         "{source}; what is in {place} is not finished, and no server starts on it: delete it, or on TiKV take another \
@@ -107,6 +115,7 @@ pub(in crate::commands) const MAY_BE_STORE: &str = "`orlop check` says whether i
 #[derive(Debug)]
 pub(super) enum LoadFailure {
     Read(ReadError),
+    NotBegun(ImportFailure),
     Import(ImportFailure),
 }
 
@@ -129,8 +138,11 @@ impl LoadFailure {
             LoadFailure::Read(error) => {
                 ImportCommandFailure::Snapshot { file: file.to_owned(), source: error.into() }
             }
-            LoadFailure::Import(source @ (ImportFailure::NotEmpty | ImportFailure::Unfinished)) => {
+            LoadFailure::NotBegun(source @ (ImportFailure::NotEmpty | ImportFailure::Unfinished)) => {
                 ImportCommandFailure::Occupied { place: place.to_owned(), source }
+            }
+            LoadFailure::NotBegun(source) => {
+                ImportCommandFailure::NotBegun { place: place.to_owned(), source }
             }
             LoadFailure::Import(source @ ImportFailure::Unclear(_)) => {
                 ImportCommandFailure::Unclear { place: place.to_owned(), source }
