@@ -11,7 +11,7 @@ mod signpost;
 
 use std::path::Path;
 use std::pin::pin;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,7 +56,7 @@ pub(crate) struct Pd {
     endpoints: Vec<String>,
     members: PdMembers,
     tls: Option<Tls>,
-    leader: Mutex<Option<Leader>>,
+    leader: Mutex<Option<Arc<Leader>>>,
     last_connections: LastConnections,
     /// That of the first answer, to this engine or one before it. Another cluster may come to be where this one was.
     cluster_id: OnceLock<u64>,
@@ -190,7 +190,8 @@ impl Pd {
         settings: tikv_client::Config,
     ) -> Result<TransactionClient, PdError> {
         // Members name a leader that is gone for some seconds more, and one that has resigned says so when it is asked.
-        self.region_of(&[]).await?;
+        // What it says of the region does not matter: that may be another user's.
+        self.ask(|header| GetRegionRequest { header, region_key: encode_key(&[]) }).await?;
         let leader = self.leader().await?;
         match timeout(CONNECT_TIME_MAX, signpost::connect(&leader, self.tls.as_ref(), settings)).await {
             Ok(connected) => connected.map_err(|error| PdError(error.to_string())),
@@ -320,19 +321,24 @@ impl Pd {
     ) -> Result<R::Response, PdError> {
         let leader = self.leader().await?;
         let request = request(Some(RequestHeader { cluster_id: leader.cluster_id }));
-        let answered = send(leader.channel, request).await;
+        let answered = send(leader.channel.clone(), request).await;
         if answered.is_err() {
-            *self.leader.lock().await = None;
+            self.forget(&leader).await;
         }
         answered
     }
 
-    async fn leader(&self) -> Result<Leader, PdError> {
+    /// Unless another question has failed there before, and a leader was found since.
+    async fn forget(&self, failed: &Arc<Leader>) {
+        self.leader.lock().await.take_if(|known| Arc::ptr_eq(known, failed));
+    }
+
+    async fn leader(&self) -> Result<Arc<Leader>, PdError> {
         let mut known = self.leader.lock().await;
         if let Some(leader) = known.as_ref() {
             return Ok(leader.clone());
         }
-        Ok(known.insert(self.find_leader().await?).clone())
+        Ok(known.insert(Arc::new(self.find_leader().await?)).clone())
     }
 
     fn dialer(&self) -> Result<Dialer<'_>, String> {

@@ -26,9 +26,10 @@ impl Pd {
         // Not with `force-use-larger`: up to 8.5 a leader that has not loaded its time yet would take this one, and give timestamps
         // a second time (tikv/pd#9124). Without, it refuses the step as too long.
         let json = format!(r#"{{"tso":"{to}"}}"#);
-        match self.call(self.leader().await?, Method::POST, PATH, json).await {
+        let leader = self.leader().await?;
+        match self.call(&leader, Method::POST, PATH, json).await {
             Err(reason) if !reason.contains("is smaller than now") => {
-                *self.leader.lock().await = None;
+                self.forget(&leader).await;
                 Err(PdError(format!("{PATH}: {reason}")))
             }
             _ => Ok(()),
@@ -43,20 +44,22 @@ impl Pd {
         let border = |key: &[u8]| percent_encode(&encode_key(key), NON_ALPHANUMERIC).to_string();
         let (start, end) = (border(&span.start), span.end.as_deref().map(border).unwrap_or_default());
         let target = format!("{PATH}?start_key={start}&end_key={end}");
-        let answer = self.call(self.leader().await?, Method::GET, &target, String::new()).await;
+        let answer = self.call(&*self.leader().await?, Method::GET, &target, String::new()).await;
         answer.and_then(|stats| storage_bytes(&stats)).map_err(|reason| PdError(format!("{PATH}: {reason}")))
     }
 
     /// The body of the answer, if that is a success; else why not.
     async fn call(
         &self,
-        leader: Leader,
+        leader: &Leader,
         method: Method,
         target: &str,
         json: String,
     ) -> Result<Vec<u8>, String> {
         let request = Request::builder().method(method).uri(target).header(CONTENT_TYPE, "application/json");
-        match timeout(REQUEST_TIME_MAX, send(leader, self.tls.is_some(), request, Body::from(json))).await {
+        match timeout(REQUEST_TIME_MAX, send(leader.clone(), self.tls.is_some(), request, Body::from(json)))
+            .await
+        {
             Ok(answered) => answered.map_err(|error| deepest(&*error)),
             Err(_) => Err("no answer in time".to_owned()),
         }

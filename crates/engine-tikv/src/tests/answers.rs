@@ -10,6 +10,7 @@ use futures_util::FutureExt;
 
 use super::cluster::{Cluster, PacedClock, batch_of, values};
 use crate::limits::PART_BYTES_MAX;
+use crate::limits::READ_TIME_MAX;
 use crate::transaction::Mutations;
 use crate::{Config, ConnectError, TikvEngine};
 
@@ -368,7 +369,8 @@ async fn who_connects_while_a_store_is_gone_finds_the_next_leader() {
     let shared = engine.shared();
     let begun = shared.config.clock.now();
     let elected = async {
-        while shared.client.made_at() < begun {
+        // Another test may have been given the port, and then nothing tells the client at once that the store is gone.
+        while shared.client.made_at() < begun && shared.config.clock.now() < begun + READ_TIME_MAX / 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         cluster.admin(&format!("/transfer?region={region}")).await;

@@ -9,6 +9,7 @@ use super::cluster::{Cluster, batch_of};
 use super::tls::files;
 use crate::Config;
 use crate::limits::CLIENT_AGE_MAX;
+use crate::pd::Pd;
 use crate::upkeep::look;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,4 +68,28 @@ async fn a_client_that_stores_do_not_answer_replaces_none() {
     clock.advance(CLIENT_AGE_MAX);
     look(engine.shared()).await;
     assert!(engine.shared().client.made_at().is_zero());
+}
+
+/// As after PD's start, until that region has reported; and it may be another user's.
+#[tokio::test(flavor = "multi_thread")]
+async fn nobody_has_to_know_the_first_region_of_the_cluster_to_connect() {
+    let cluster = Cluster::with_faults();
+    cluster.admin("/inject?method=GetRegion&kind=noregion&count=1000000").await;
+    cluster.connect().await.time().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn questions_that_fail_on_one_connection_have_the_leader_of_pd_looked_for_once() {
+    let cluster = Cluster::with_faults();
+    let (pd, key) = (Pd::new(&cluster.config()).unwrap(), cluster.key("k"));
+    pd.locate(&key).await.unwrap();
+    let (of_one_search, asked) = (cluster.calls("GetMembers").await, cluster.calls("GetRegion").await);
+    cluster.admin("/inject?method=GetRegion&kind=stall").await;
+    let fails_sooner = async {
+        while cluster.calls("GetRegion").await == asked {}
+        cluster.admin("/inject?method=GetRegion&kind=refuse").await;
+        pd.locate(&key).await
+    };
+    tokio::try_join!(pd.locate(&key), fails_sooner).unwrap();
+    assert_eq!(cluster.calls("GetMembers").await, 2 * of_one_search);
 }
