@@ -255,7 +255,7 @@ spec:
           # It fails until the server has loaded the store and found a leader.
           readinessProbe:
             httpGet:
-              path: /readyz?exclude=linearizable_read
+              path: /readyz?exclude=linearizable_read&exclude=data_corruption
               port: metrics
             # Clients and the other servers learn the new address of one that is back before the next one goes. Not by
             # minReadySeconds: evictions do not heed that, nor do updates of parallel pods in some versions (kubernetes#119234).

@@ -89,13 +89,15 @@ groups:
           description: "The engine, or the leader, did not answer before they gave up. Nothing is lost; clients have to
             look. Look at /readyz, at orlop_engine_commits_total by outcome, and at the disk or at TiKV."
       - alert: OrlopDamaged
-        expr: orlop_scrub_problems{job=~".*orlop.*"} > 0
+        # Only the leader looks, and the next one takes hours to come to the same record.
+        expr: max by (job) (max_over_time(orlop_scrub_problems{job=~".*orlop.*"}[6h])) > 0
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has found {{ $value }} damaged records or files"
+          summary: "A server of {{ $labels.job }} has found {{ $value }} damaged records or files"
           description: "Reads that need them fail, and the server may not start again: do not restart it. `orlop check
-            --endpoints` lists them. Take a backup, look for the disk's fault, and restore."
+            --endpoints` lists them. Take a backup, look for the disk's fault, and restore. This goes on for six hours
+            after that."
       - alert: OrlopEngineFails
         expr: |
           sum by (job, instance) (rate(orlop_engine_commits_total{job=~".*orlop.*", outcome=~"unavailable|undetermined|closed"}[5m]))
@@ -151,7 +153,7 @@ groups:
           severity: critical
         annotations:
           summary: "A client has raised the alarm CORRUPT in {{ $labels.job }}"
-          description: "Every change is refused, and no server is ready. Orlop never raises it by itself. See what `orlop check
+          description: "Every change is refused, and plain /readyz fails everywhere. Orlop never raises it by itself. See what `orlop check
             --endpoints` finds, then disarm it (etcdctl alarm disarm)."
       - alert: OrlopNoSpace
         # With the alarm, writes are refused before the engine is asked.

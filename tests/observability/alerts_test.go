@@ -283,6 +283,8 @@ func TestWhatOneSeriesAloneTellsIsAnAlert(t *testing.T) {
 		{"a server that has just heard of its first leader", "OrlopLeaderChanges", "orlop_leader_term", nil, at + 1,
 			func(minute int) float64 { return float64(minute / at * 100) }, false},
 		{"damage on TiKV", "OrlopDataDamaged", "grpc_server_handled_total", []string{"grpc_code", "DataLoss"}, at + 1, every(5), true},
+		{"a leader that had found damage has gone", "OrlopDamaged", "orlop_scrub_problems", nil, 10, steady(1), true},
+		{"none was found", "OrlopDamaged", "orlop_scrub_problems", nil, at + 1, steady(0), false},
 		{"calls that work", "OrlopDataDamaged", "grpc_server_handled_total", []string{"grpc_code", "OK"}, at + 1, every(5), false},
 		{"no collection works", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(1), true},
 		{"one has failed", "OrlopSafePointStuck", "orlop_engine_reclaims_failed_total", nil, at + 1, every(20), false},

@@ -64,8 +64,9 @@ clusterDomain: cluster.local
 # so a change of `replicas` to or from 1 restarts it.
 readinessDelaySeconds: 35
 # What a pod's readiness is asked at. Plain /readyz also takes a server that is cut off out of the service, but it fails on all of
-# them while TiKV elects: and since Kubernetes 1.37 an update that is under way, or stuck, then replaces all at once.
-readinessPath: /readyz?exclude=linearizable_read
+# them while TiKV elects or the alarm CORRUPT is raised: and since Kubernetes 1.37 an update that is under way, or stuck,
+# then replaces all at once.
+readinessPath: /readyz?exclude=linearizable_read&exclude=data_corruption
 
 # Memory: all keys are in it, the values' cache and the history (64 and 80 MiB, flags --cache-bytes and --history-bytes), and
 # what requests take: up to --max-inflight-bytes-per-client (512 MiB) for each client's address, with no bound on their sum. There is

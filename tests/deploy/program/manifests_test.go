@@ -206,6 +206,28 @@ func TestPodsStayReadyWhileTikvIsAway(t *testing.T) {
 	}
 }
 
+// TestPodsStayReadyWithTheAlarmCorrupt: for the same reason, and so that it can be disarmed through the service.
+func TestPodsStayReadyWithTheAlarmCorrupt(t *testing.T) {
+	container, _ := container(t, chart.Sets[0])
+	url := fmt.Sprintf("http://127.0.0.1:%d", harness.FreePort(t))
+	store := harness.StartOrlop(t, harness.Flags("--listen-metrics-urls="+url))
+	var h2c http.Protocols
+	h2c.SetUnencryptedHTTP2(true)
+	client := http.Client{Transport: &http.Transport{Protocols: &h2c}, Timeout: probed}
+	// AlarmRequest{Action: ACTIVATE, Alarm: CORRUPT}, as gRPC sends it.
+	raise := strings.NewReader("\x00\x00\x00\x00\x04\x08\x01\x18\x02")
+	response, err := client.Post(store.Endpoint+"/etcdserverpb.Maintenance/Alarm", "application/grpc", raise)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	whole := container.ReadinessProbe.DeepCopy()
+	whole.HTTPGet.Path = "/readyz"
+	if ours, plain := probe(url, container.ReadinessProbe), probe(url, whole); ours != http.StatusOK || plain != http.StatusServiceUnavailable {
+		t.Errorf("the readiness probe is answered with %d, and plain /readyz with %d", ours, plain)
+	}
+}
+
 // probe is the status by which a probe is answered; 0 when it is not.
 func probe(url string, probe *corev1.Probe) int {
 	client := http.Client{Timeout: probed}
