@@ -1,3 +1,4 @@
+mod behind;
 mod look_ups;
 mod progress;
 
@@ -17,6 +18,7 @@ use crate::history::{History, HistoryError, HistoryPage};
 use crate::hub::{Hub, Joining, Member, Signal};
 use crate::queue::Queue;
 use crate::watcher::{Request, WatchId};
+use behind::Behind;
 use look_ups::ReplacedSize;
 use progress::Barrier;
 
@@ -39,8 +41,8 @@ pub struct Session {
     next_id: i64,
     /// Watchers that were handed something.
     ready: Queue,
-    /// Watchers that read history, in turn.
-    behind: Queue,
+    /// Watchers that read history.
+    behind: Behind,
     /// Watchers whose turn it is to say how far they are.
     due: BTreeSet<WatchId>,
     /// The revisions that watchers were told to start at.
@@ -143,8 +145,6 @@ impl Staged {
 /// A part of history on its way.
 struct Reading {
     id: WatchId,
-    /// What the watcher reads from.
-    from: Revision,
     /// How far everything was handed out before.
     position: Revision,
     page: Pending<HistoryPage>,
@@ -217,7 +217,7 @@ impl Session {
             watchers: HashMap::default(),
             next_id: 0,
             ready: Queue::default(),
-            behind: Queue::default(),
+            behind: Behind::default(),
             due: BTreeSet::new(),
             starts: BTreeSet::new(),
             progress_wanted: false,
@@ -273,7 +273,7 @@ impl Session {
             }
         };
         if let Phase::Behind { next } = phase {
-            self.behind.push_back(id);
+            self.behind.insert(id, next);
             self.hub.reads_history(&self.signal, (id, &request.range), next);
         }
         let began_compacted =
@@ -289,7 +289,9 @@ impl Session {
         self.leave(id, &watcher);
         self.ready.remove(id);
         self.barrier.iter_mut().for_each(|barrier| barrier.owing.remove(id));
-        self.behind.remove(id);
+        if let Phase::Behind { next } = watcher.phase {
+            self.behind.remove(id, next);
+        }
         self.due.remove(&id);
         if let Some(start) = watcher.request.start {
             self.starts.remove(&(start, id));
@@ -429,7 +431,7 @@ impl Session {
             self.hub.leave(&watcher.request.range, *place);
             watcher.phase = Phase::Behind { next };
             self.hub.reads_history(&self.signal, (id, &watcher.request.range), next);
-            self.behind.push_back(id);
+            self.behind.insert(id, next);
             if next <= through {
                 self.lift_barrier();
             }
@@ -446,9 +448,11 @@ impl Session {
 
     /// Reads the next part of history for the watcher whose turn it is.
     async fn stage_history(&mut self) -> Result<Option<Update>, HistoryError> {
-        let Some(id) = self.behind.front() else { return Ok(None) };
-        let Some(Watcher { request, phase: Phase::Behind { next }, .. }) = self.watchers.get(&id) else {
-            self.behind.pop_front();
+        // Who has begun to read goes on, whoever has come since.
+        let turn = self.reading.as_ref().map(|reading| reading.id).or_else(|| self.behind.whose_turn());
+        let Some((&id, Watcher { request, phase: Phase::Behind { next }, .. })) =
+            turn.and_then(|id| self.watchers.get_key_value(&id))
+        else {
             return Ok(None);
         };
         let next = *next;
@@ -457,12 +461,12 @@ impl Session {
         if let Some(compacted) = self.history.compacted().filter(|&compacted| starts && next < compacted) {
             return Ok(Some(self.compacted(id, compacted)));
         }
-        if self.reading.as_ref().is_none_or(|reading| (reading.id, reading.from) != (id, next)) {
+        if self.reading.is_none() {
             let (history, range) = (self.history.clone(), request.range.clone());
             // Read first: history tells at least what has been handed out by now.
             let position = self.hub.position();
             let page = Box::pin(async move { history.events(next, &range).await });
-            self.reading = Some(Reading { id, from: next, position, page });
+            self.reading = Some(Reading { id, position, page });
         }
         let Some((position, page)) = self.finish_reading().await else { return Ok(None) };
         let mut page = match page {
@@ -470,7 +474,7 @@ impl Session {
             Err(HistoryError::Compacted(compacted)) => return Ok(Some(self.compacted(id, compacted))),
             Err(error) => return Err(error),
         };
-        self.behind.pop_front();
+        self.behind.end_turn(id, next);
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(None) };
         // What is visible and not handed out yet comes from there: progress tells of nothing above what was handed out.
         let handed_out = self.hub.position();
@@ -501,7 +505,7 @@ impl Session {
             self.staged = Some(Staged::new(id, events, revision));
         }
         if !caught_up {
-            self.behind.push_back(id);
+            self.behind.insert(id, next);
         }
         Ok(None)
     }

@@ -29,6 +29,8 @@ struct Past {
     looked_up_together: Mutex<Vec<usize>>,
     /// Nothing can be read at the moment.
     is_out_of_reach: AtomicBool,
+    /// How many pages were read.
+    reads: AtomicUsize,
 }
 
 impl Past {
@@ -46,6 +48,7 @@ impl History for Past {
             false => Poll::Ready(()),
         };
         poll_fn(in_reach).await;
+        self.reads.fetch_add(1, Ordering::Relaxed);
         if let Some(compacted) = self.compacted().filter(|&compacted| from < compacted) {
             return Err(HistoryError::Compacted(compacted));
         }
@@ -382,6 +385,32 @@ fn a_watcher_whose_past_is_out_of_reach_holds_up_no_other_on_its_stream() {
     assert_eq!(line(poll(&mut session)), "-");
     store.past.is_out_of_reach.store(false, Ordering::Relaxed);
     assert_eq!(line(poll(&mut session)), "0 [put a@2] 3");
+}
+
+/// The store goes on at a quarter of the pace at which history is read: ten with equal turns would all fall further behind.
+#[test]
+fn many_who_read_history_on_one_stream_catch_up_one_by_one_and_none_stands_still() {
+    let mut store = Store::new();
+    (0..20).for_each(|_| store.put("a"));
+    let mut session = store.session();
+    for _ in 0..10 {
+        session.watch(request("a", "b", Some(2))).unwrap();
+    }
+    let mut heard = BTreeSet::new();
+    for step in 0..10_000 {
+        if step % 2 == 0 && session.behind_count() > 0 {
+            store.put("a");
+        }
+        // Those who keep up are told first: only a read of history counts as a step.
+        let reads = store.past.reads.load(Ordering::Relaxed);
+        while store.past.reads.load(Ordering::Relaxed) == reads
+            && let Some(Update::Events { id, .. }) = poll(&mut session)
+        {
+            heard.insert(id);
+        }
+        assert!(step < 20 || heard.len() == 10, "only {heard:?} have had a turn");
+    }
+    assert_eq!(session.behind_count(), 0);
 }
 
 /// That may take long for a large batch, and the thread has other things to do.
