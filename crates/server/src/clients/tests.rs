@@ -158,6 +158,15 @@ fn watchers_are_bounded_for_each_connection() {
 }
 
 #[test]
+fn watchers_leave_their_client_room_to_be_told_something() {
+    let clients = Clients::new(ClientLimits { bytes_per_client_max: 1 << 20, ..limits() });
+    let caller = caller(&clients, "192.0.2.1");
+    let watchers: Vec<_> = std::iter::from_fn(|| caller.begin_watcher(0).ok()).collect();
+    assert_eq!(watchers.len(), 896);
+    assert!(caller.client().has_room(128 << 10));
+}
+
+#[test]
 fn an_answer_stalls_when_nothing_of_it_is_taken_for_too_long() {
     let (stalls, second) = (Arc::<Stalls>::default(), Duration::from_secs(1));
     let answer = stalls.begin();

@@ -17,12 +17,15 @@ impl Caller {
     pub(crate) fn begin_watcher(self: &Arc<Caller>, range_bytes: usize) -> Result<Watcher, String> {
         let others = self.watchers.fetch_add(1, Ordering::Relaxed);
         let watcher = Watcher { caller: self.clone(), bytes: WATCHER_BYTES + range_bytes };
-        self.client().bytes.fetch_add(watcher.bytes, Ordering::Relaxed);
-        self.client().watcher_bytes.fetch_add(watcher.bytes, Ordering::Relaxed);
+        let client = self.client();
+        client.bytes.fetch_add(watcher.bytes, Ordering::Relaxed);
+        let watched = client.watcher_bytes.fetch_add(watcher.bytes, Ordering::Relaxed) + watcher.bytes;
         if others >= WATCHERS_MAX {
             return Err(format!("a connection may have at most {WATCHERS_MAX} watchers: open another"));
         }
-        match self.client().has_room(0) {
+        // No waiting gives back what watchers take, and without room beside them they would be told nothing for good.
+        let bytes_max = client.limits.bytes_per_client_max;
+        match client.has_room(0) && watched <= bytes_max - bytes_max / 8 {
             true => Ok(watcher),
             false => Err(self.refuse().message().to_owned()),
         }

@@ -123,6 +123,8 @@ impl Driver {
                     Wake::Request(request, requests) => {
                         self.handle(request);
                         self.waits.push(next_request(self.backend.clone(), requests).boxed());
+                        // A frame holds thousands of requests, and some have no answer that would end this turn.
+                        tokio::task::coop::consume_budget().await;
                     }
                     Wake::NoMoreRequests => {}
                     Wake::Tick => {
