@@ -13,26 +13,36 @@ use parking_lot::Mutex;
 /// How often files are looked at.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What tells whether files have changed, without reading them: for each, which one it is, its size and its times;
-/// none for one that is not there.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stamps(Vec<Option<[i64; 7]>>);
+/// Files that could not be used are read again at every so-manieth look: it may have been the disk, or the process's last descriptor.
+const LOOKS_PER_TRY: u32 = 60;
+
+/// How files were when they were read last.
+#[derive(Debug)]
+pub(crate) struct Seen {
+    /// What tells whether they have changed, without reading them: for each, which one it is, its size and its times;
+    /// none for one that is not there.
+    stamps: Vec<Option<[i64; 7]>>,
+    /// How often they were looked at since, if they could not be used.
+    looks_since_failure: Option<u32>,
+}
+
+impl Seen {
+    /// To be taken before they are read: what changes in between is then seen as a change.
+    pub(crate) fn of(files: &[PathBuf]) -> Seen {
+        Seen { stamps: files.iter().map(|file| stamp(file)).collect(), looks_since_failure: None }
+    }
+}
 
 /// What is made of files, and is made anew when they change.
 pub(crate) trait Followed: Send + Sync + 'static {
     /// The files.
     fn files(&self) -> Vec<PathBuf>;
 
-    /// Their stamps when they were looked at last.
-    fn seen(&self) -> &Mutex<Stamps>;
+    /// How they were.
+    fn seen(&self) -> &Mutex<Seen>;
 
-    /// Reads the files and uses what they hold; or uses what it had, and says why. Waits for the disk.
-    fn read_again(&self);
-}
-
-/// The stamps of files. Taken before they are read: what changes in between is then seen as a change.
-pub(crate) fn stamps(files: &[PathBuf]) -> Stamps {
-    Stamps(files.iter().map(|file| stamp(file)).collect())
+    /// Reads the files and uses what they hold; or uses what it had, says why, and answers `false`. Waits for the disk.
+    fn read_again(&self) -> bool;
 }
 
 fn stamp(file: &Path) -> Option<[i64; 7]> {
@@ -88,15 +98,15 @@ pub(crate) fn follow(followed: Arc<impl Followed>, clock: Arc<dyn Clock>, superv
     });
 }
 
-/// Has the files read again if they have changed since they were looked at last.
+/// Has the files read again if they have changed since they were looked at last, or it is time for another try.
 pub(crate) async fn look(followed: &Arc<impl Followed>) {
     let followed = followed.clone();
     blocking(move || {
         let mut seen = followed.seen().lock();
-        let now = stamps(&followed.files());
-        if now != *seen {
-            followed.read_again();
-            *seen = now;
+        let now = Seen::of(&followed.files());
+        seen.looks_since_failure = seen.looks_since_failure.map(|looks| looks + 1);
+        if now.stamps != seen.stamps || seen.looks_since_failure == Some(LOOKS_PER_TRY) {
+            *seen = Seen { looks_since_failure: (!followed.read_again()).then_some(0), ..now };
         }
     })
     .await;
@@ -110,19 +120,33 @@ mod tests {
     use super::*;
 
     /// A file, and what became of each reading, and its stamps.
-    struct Read(PathBuf, Mutex<Vec<io::Result<Vec<u8>>>>, Mutex<Stamps>);
+    struct Read(PathBuf, Mutex<Vec<io::Result<Vec<u8>>>>, Mutex<Seen>);
 
     impl Followed for Read {
         fn files(&self) -> Vec<PathBuf> {
             vec![self.0.clone()]
         }
 
-        fn seen(&self) -> &Mutex<Stamps> {
+        fn seen(&self) -> &Mutex<Seen> {
             &self.2
         }
 
-        fn read_again(&self) {
+        fn read_again(&self) -> bool {
             self.1.lock().push(read(&self.0, 100));
+            self.1.lock().last().is_some_and(Result::is_ok)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_that_could_not_be_used_is_tried_once_a_minute_and_one_that_could_is_not() {
+        for (bytes, readings) in [(101, 3), (100, 1)] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(&file, vec![0; bytes]).unwrap();
+            let followed = Arc::new(Read(file.path().to_owned(), Mutex::default(), Seen::of(&[]).into()));
+            for _ in 0..=2 * LOOKS_PER_TRY {
+                look(&followed).await;
+            }
+            assert_eq!(followed.1.lock().len(), readings);
         }
     }
 
@@ -132,13 +156,13 @@ mod tests {
         let [file, other] = ["file", "other"].map(|name| dir.path().join(name));
         fs::write(&file, "old").unwrap();
         let followed =
-            Arc::new(Read(file.clone(), Mutex::default(), stamps(std::slice::from_ref(&file)).into()));
+            Arc::new(Read(file.clone(), Mutex::default(), Seen::of(std::slice::from_ref(&file)).into()));
         // It is there, and cannot be opened.
         let _socket = UnixListener::bind(&other).unwrap();
         fs::rename(&other, &file).unwrap();
         look(&followed).await;
         assert!(followed.1.lock().iter().all(Result::is_err));
-        assert_eq!(*followed.2.lock(), stamps(&[dir.path().join("absent")]));
+        assert_eq!(followed.2.lock().stamps, [None]);
         look(&followed).await;
         assert_eq!(followed.1.lock().len(), 1, "nobody is told again and again");
         fs::write(&other, "new").unwrap();

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
 use tracing::{info, warn};
 
-use crate::files::{Followed, Stamps, blocking, follow, look, read, stamps};
+use crate::files::{Followed, Seen, blocking, follow, look, read};
 use crate::tls::ClientName;
 pub(crate) use access::Access;
 use rules::Rules;
@@ -38,7 +38,7 @@ pub struct Permissions(Arc<Current>);
 
 struct Current {
     file: PathBuf,
-    seen: Mutex<Stamps>,
+    seen: Mutex<Seen>,
     rules: RwLock<Arc<Rules>>,
 }
 
@@ -51,7 +51,8 @@ impl Permissions {
         supervisor: &Supervisor,
     ) -> Result<Permissions, PermissionsError> {
         let reading = file.clone();
-        let (seen, rules) = blocking(move || (stamps(std::slice::from_ref(&reading)), load(&reading))).await;
+        let (seen, rules) =
+            blocking(move || (Seen::of(std::slice::from_ref(&reading)), load(&reading))).await;
         let current =
             Arc::new(Current { file, seen: Mutex::new(seen), rules: RwLock::new(Arc::new(rules?)) });
         follow(current.clone(), clock, supervisor);
@@ -75,17 +76,21 @@ impl Followed for Current {
         vec![self.file.clone()]
     }
 
-    fn seen(&self) -> &Mutex<Stamps> {
+    fn seen(&self) -> &Mutex<Seen> {
         &self.seen
     }
 
-    fn read_again(&self) {
+    fn read_again(&self) -> bool {
         match load(&self.file) {
             Ok(rules) => {
                 *self.rules.write() = Arc::new(rules);
                 info!(file = %self.file.display(), "the permissions of clients have changed");
+                true
             }
-            Err(error) => warn!(%error, "permissions cannot be used: what they were before stays in use"),
+            Err(error) => {
+                warn!(%error, "permissions cannot be used: what they were before stays in use");
+                false
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ use super::files::TlsError;
 use super::name::ClientName;
 use super::pending::Pending;
 use super::settings::TlsSettings;
-use crate::files::{Followed, Stamps, blocking, follow, look, stamps};
+use crate::files::{Followed, Seen, blocking, follow, look};
 
 /// How long a handshake may take; etcd has the same.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ pub struct TlsAcceptor {
 /// What the files held when they could be used last.
 struct Current {
     settings: TlsSettings,
-    seen: Mutex<Stamps>,
+    seen: Mutex<Seen>,
     config: RwLock<Arc<ServerConfig>>,
 }
 
@@ -94,7 +94,7 @@ impl TlsAcceptor {
 
     async fn read(settings: TlsSettings, clock: Arc<dyn Clock>) -> Result<TlsAcceptor, TlsError> {
         let current = blocking(move || {
-            let seen = Mutex::new(stamps(&files_of(&settings)));
+            let seen = Mutex::new(Seen::of(&files_of(&settings)));
             server_config(&settings).map(|config| Current {
                 settings,
                 seen,
@@ -147,18 +147,20 @@ impl Followed for Current {
         files_of(&self.settings)
     }
 
-    fn seen(&self) -> &Mutex<Stamps> {
+    fn seen(&self) -> &Mutex<Seen> {
         &self.seen
     }
 
-    fn read_again(&self) {
+    fn read_again(&self) -> bool {
         match server_config(&self.settings) {
             Ok(config) => {
                 *self.config.write() = Arc::new(config);
                 info!(cert_file = %self.settings.cert_file.display(), "TLS files have changed and are in use");
+                true
             }
             Err(error) => {
                 warn!(%error, "TLS files have changed and cannot be used: what they held before stays in use");
+                false
             }
         }
     }

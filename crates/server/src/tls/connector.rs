@@ -12,7 +12,7 @@ use rustls::server::ParsedCertificate;
 use tokio::net::TcpStream;
 
 use super::files::{TlsError, certificates, private_key, roots_of};
-use crate::files::{Followed, Stamps, blocking, follow, look, stamps};
+use crate::files::{Followed, Seen, blocking, follow, look};
 
 /// Makes connections to other servers secure, and shows them this one's certificate.
 ///
@@ -29,7 +29,7 @@ struct Current {
     key_file: PathBuf,
     /// The certificates of the authorities whose servers are believed, PEM.
     trusted_ca_file: PathBuf,
-    seen: Mutex<Stamps>,
+    seen: Mutex<Seen>,
     /// What the files held when they could be used last.
     config: Mutex<Option<Arc<ClientConfig>>>,
 }
@@ -37,7 +37,7 @@ struct Current {
 impl TlsConnector {
     /// Reads nothing yet.
     pub fn new(cert_file: PathBuf, key_file: PathBuf, trusted_ca_file: PathBuf) -> TlsConnector {
-        let (seen, config) = (Mutex::new(stamps(&[])), Mutex::default());
+        let (seen, config) = (Mutex::new(Seen::of(&[])), Mutex::default());
         TlsConnector(Arc::new(Current { cert_file, key_file, trusted_ca_file, seen, config }))
     }
 
@@ -85,13 +85,13 @@ impl Followed for Current {
         [&self.cert_file, &self.key_file, &self.trusted_ca_file].map(Clone::clone).into()
     }
 
-    fn seen(&self) -> &Mutex<Stamps> {
+    fn seen(&self) -> &Mutex<Seen> {
         &self.seen
     }
 
-    fn read_again(&self) {
+    fn read_again(&self) -> bool {
         // The acceptor of the same files warns.
-        let _ = self.renew();
+        self.renew().is_ok()
     }
 }
 
