@@ -11,7 +11,7 @@ mod program;
 
 use clients::{get, pause, put};
 use cluster::Cluster;
-use members::{Member, PATIENT, members_with};
+use members::{Member, PATIENT, STEADY, members_with};
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use rustix::process::Signal;
@@ -112,4 +112,19 @@ async fn one_whose_leader_dies_ends_with_an_error() {
     leader.program.signal(Signal::KILL);
     let broken = take(snapshot).await.unwrap_err();
     assert_eq!((broken.code(), broken.message()), (Code::Unavailable, "etcdserver: leader changed"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_whose_leader_dies_before_it_has_begun_comes_from_the_next() {
+    let cluster = Cluster::start();
+    let [leader, follower] = members_with(&cluster, ["a", "b"], &[STEADY]).await;
+    get(&follower.connect().await, "by the leader").await;
+    leader.program.signal(Signal::STOP);
+    let (snapshot, ()) = tokio::join!(begin(&follower), async {
+        while follower.metric(SNAPSHOTS_BEGUN) != Some(1) {
+            pause().await;
+        }
+        leader.program.signal(Signal::KILL);
+    });
+    take(snapshot.unwrap()).await.unwrap();
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, Stream, StreamExt};
-use http::Request;
+use http::request::Parts;
+use http::{Request, Response};
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::{BodyExt, StreamBody};
 use tokio::sync::Semaphore;
@@ -14,11 +15,12 @@ use tonic::body::Body;
 use tracing::{debug, warn};
 
 use super::sender::without_connection;
+use super::tries::Tries;
 use super::{Forwarded, Forwarding, whole};
 use crate::error::EtcdError;
 use crate::grpc::code_of;
 use crate::grpc::message::{take_message, trailers};
-use crate::peer::{Route, answers};
+use crate::peer::{Connection, Route, answers};
 use crate::serve::PEER_STREAMS_MAX;
 
 /// So many snapshots are passed on at a time. What a client has not taken of one fills its stream's window, a quarter of that of
@@ -46,25 +48,20 @@ impl Forwarding<'_> {
     /// It has its place from when the leader has agreed to it, so that nobody takes that without the permission, until it has
     /// ended or is dropped. It is good whoever leads by then.
     pub(super) async fn pass_snapshot(&self, request: Request<Body>) -> Result<Forwarded, Status> {
-        let (peers, late) = (self.sender.peers, self.sender.deadline(request.headers()));
-        let connection = match self.in_time(late, peers.standing.route(None)).await? {
-            Route::Here => return Ok(Forwarded::Here(request)),
-            Route::There(connection) => connection,
-            Route::Nowhere => return Err(EtcdError::Stopped.into()),
-        };
         let (head, body) = request.into_parts();
-        let body = whole(&self.buffered(body).await?);
-        let request = self.sender.addressed(&head, body, &connection).map_err(Status::internal)?;
-        let _asked = peers.snapshots.asked.try_acquire().map_err(|_| too_many_asked())?;
-        let response = match connection.send(request).await {
-            Ok(response) if !answers::says_not_leading(response.headers()) => {
-                without_connection(response.map(Body::new))
+        let body = self.buffered(body).await?;
+        let (peers, late) = (self.sender.peers, self.sender.deadline(&head.headers));
+        let mut tries = Tries::new(&peers.standing, &peers.owners, self.sender.clock);
+        let response = loop {
+            let connection = match self.in_time(late, peers.standing.route(None)).await? {
+                Route::Here => return Ok(Forwarded::Here(Request::from_parts(head, whole(&body)))),
+                Route::There(connection) => connection,
+                Route::Nowhere => return Err(EtcdError::Stopped.into()),
+            };
+            if let Some(response) = self.ask_for_snapshot(&head, &body, &connection).await? {
+                break response;
             }
-            Ok(_) => return Err(EtcdError::LeaderChanged.into()),
-            Err(error) => {
-                debug!(leader = connection.peer.name, %error, "a stream to the leader broke");
-                return Err(EtcdError::LeaderChanged.into());
-            }
+            self.in_time(late, tries.again(Some(connection.id))).await??;
         };
         if code_of(&response).is_some() {
             return Ok(Forwarded::Answered(response));
@@ -77,6 +74,21 @@ impl Forwarding<'_> {
         };
         let passed = |body| Body::new(StreamBody::new(in_whole_messages(body)).map_frame(keeps_place));
         Ok(Forwarded::Answered(response.map(passed)))
+    }
+
+    /// `None` where the next leader is to be asked: a snapshot changes nothing.
+    async fn ask_for_snapshot(
+        &self,
+        head: &Parts,
+        body: &Bytes,
+        connection: &Connection,
+    ) -> Result<Option<Response<Body>>, Status> {
+        let request = self.sender.addressed(head, whole(body), connection).map_err(Status::internal)?;
+        let _asked = self.sender.peers.snapshots.asked.try_acquire().map_err(|_| too_many_asked())?;
+        let answer = connection.send(request).await;
+        let broke = |error: &_| debug!(leader = connection.peer.name, %error, "a stream to the leader broke");
+        let response = answer.inspect_err(broke).ok().filter(|it| !answers::says_not_leading(it.headers()));
+        Ok(response.map(|response| without_connection(response.map(Body::new))))
     }
 }
 
