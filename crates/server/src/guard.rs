@@ -84,12 +84,12 @@ pub(crate) struct FrameGuard<S> {
 }
 
 impl<S> FrameGuard<S> {
-    /// `streams_max` is none for a connection whose other end may do as it likes.
+    /// `calls_max` is none for a connection whose other end may do as it likes.
     pub(crate) fn new(
         stream: S,
         clock: Arc<dyn Clock>,
         conduct: Arc<Conduct>,
-        streams_max: Option<u32>,
+        calls_max: Option<u32>,
     ) -> FrameGuard<S> {
         FrameGuard {
             stream,
@@ -101,7 +101,7 @@ impl<S> FrameGuard<S> {
             useful: false,
             strikes: 0,
             resets: 0,
-            resets_max: streams_max.map(|streams_max| streams_max.max(RESETS_MIN)),
+            resets_max: calls_max.map(|calls_max| calls_max.max(RESETS_MIN)),
             said: 0,
         }
     }

@@ -216,7 +216,7 @@ impl Connection {
         let builder = connection_builder(&shared.backend.config, serves, executor);
         let (clock, metrics) = (shared.backend.clock.clone(), shared.backend.metrics.clone());
         // Servers may ask one another as often as they like.
-        let guarded = (serves != Serves::Peers).then(|| streams_max(&shared.backend.config, serves));
+        let guarded = (serves != Serves::Peers).then(|| calls_max(&shared.backend.config, serves));
         let caller = seat.map(|seat| Caller::new(seat, name));
         let calling = caller.clone();
         let turns_of_peer = caller.is_none().then(Arc::<Turns>::default);
@@ -353,6 +353,12 @@ fn streams_max(config: &Config, serves: Serves) -> u32 {
         // How many clients another server has is its own business, which it bounds.
         Serves::Peers => PEER_STREAMS_MAX,
     }
+}
+
+/// Those of them that are not refused: etcd's default for streams is no bound.
+fn calls_max(config: &Config, serves: Serves) -> u32 {
+    let of_client = u32::try_from(config.client_limits.calls_per_client_max).unwrap_or(u32::MAX);
+    streams_max(config, serves).min(of_client)
 }
 
 fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor) -> Builder<InlineExecutor> {

@@ -204,7 +204,22 @@ async fn trailers_end_the_connection() {
 #[tokio::test]
 async fn a_client_that_cancels_call_after_call_is_asked_to_connect_anew_and_then_cut_off() {
     let server = TestServer::start().await;
-    let mut narrow = Narrow::connect(server.observation, 1 << 20).await;
+    cancel_until_cut_off(&server, server.observation).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn so_it_is_with_as_many_streams_as_etcd_allows() {
+    let server = TestServer::start_with(limited(|limits| {
+        (limits.streams_per_connection_max, limits.calls_per_client_max) = (u32::MAX, 200);
+    }))
+    .await;
+    cancel_until_cut_off(&server, server.address).await;
+    server.stop().await;
+}
+
+async fn cancel_until_cut_off(server: &TestServer, address: SocketAddr) {
+    let mut narrow = Narrow::connect(address, 1 << 20).await;
     let mut asked_at = None;
     for calls in 0..=3 * 256 {
         let stream = narrow.begin("GET", "/ui", false).await;
@@ -220,7 +235,6 @@ async fn a_client_that_cancels_call_after_call_is_asked_to_connect_anew_and_then
     assert!(matches!(asked_at, Some(256 | 257)), "{asked_at:?}");
     tokio::time::timeout(PATIENCE, narrow.ended()).await.unwrap();
     assert!(server.get("/metrics").await.1.contains("orlop_client_connections_cut_total 1\n"));
-    server.stop().await;
 }
 
 #[tokio::test]
