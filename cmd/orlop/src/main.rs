@@ -17,6 +17,7 @@ fn main() -> ExitCode {
 }
 
 fn serve(config: &Config) -> ExitCode {
+    log::take_panics();
     let code = match node::run(config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {

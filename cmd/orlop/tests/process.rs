@@ -3,10 +3,9 @@
 mod clients;
 mod program;
 
-use std::io::Write;
 use std::net::TcpListener;
 
-use program::{Program, output, text};
+use program::{Program, full_pipe, output, text};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest};
 use rustix::process::Signal;
@@ -203,10 +202,19 @@ fn the_name_of_a_missing_configuration_file_is_said() {
 /// As with a collector of logs that hangs.
 #[tokio::test]
 async fn a_server_whose_log_is_not_read_serves_and_stops() {
-    let (_unread, mut log) = std::io::pipe().unwrap();
-    log.write_all(&vec![0; rustix::pipe::fcntl_getpipe_size(&log).unwrap()]).unwrap();
+    let (_unread, log) = full_pipe();
     let mut server = Program::start_logging_to(log, &[FREE_PORT, "--engine=memory", "--log-level=debug"]);
     let channel = clients::connect(&server.address()).await;
+    clients::put(&channel, "key", "1").await.unwrap();
+    server.signal(Signal::TERM);
+    assert_eq!(server.wait().0, Some(0));
+}
+
+#[tokio::test]
+async fn so_does_one_whose_greeting_is_not_read() {
+    let mut server = Program::start_with_full_output(&[FREE_PORT, "--engine=memory"]);
+    let ready = server.log_line("ready to serve client requests");
+    let channel = clients::connect(ready.split_once("http://").unwrap().1.trim()).await;
     clients::put(&channel, "key", "1").await.unwrap();
     server.signal(Signal::TERM);
     assert_eq!(server.wait().0, Some(0));

@@ -48,8 +48,7 @@ pub fn greet(config: &Config, app: &App) {
     if config.log.format == LogFormat::Human {
         // On a terminal it is the last thing to be seen.
         log::flush();
-        // A closed standard output is no reason not to serve.
-        let _ = std::io::stdout().lock().write_all(greeting(config, app).as_bytes());
+        log::print_in_passing(&greeting(config, app));
     }
 }
 

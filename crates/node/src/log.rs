@@ -1,6 +1,7 @@
 //! Log records go to standard error: lines to read, or JSON.
 
 mod backlog;
+mod panics;
 mod repeats;
 
 use std::io::{IsTerminal, Write};
@@ -20,6 +21,7 @@ use base::TRACE;
 use crate::config::{LogConfig, LogFormat};
 use crate::traces::Traces;
 use backlog::Backlog;
+pub use panics::take_panics;
 use repeats::Repeats;
 
 /// Libraries that write several records for each request below this level: with `debug` one wants to read ours.
@@ -69,6 +71,15 @@ pub fn start(config: LogConfig, traces: Option<&Traces>) {
 /// Waits until what was logged is written, for a second at most: a thread of its own does that.
 pub fn flush() {
     if let Some(Some(backlog)) = BACKLOG.get() {
+        backlog.flush_within(LOG_FLUSH_TIME_MAX);
+    }
+}
+
+/// Writes a text to standard output, and waits for that a second at most: an output that is closed, or that nobody reads, is no
+/// reason not to serve.
+pub(crate) fn print_in_passing(text: &str) {
+    if let Some(backlog) = Backlog::start(std::io::stdout()) {
+        let _ = (&*backlog).write_all(text.as_bytes());
         backlog.flush_within(LOG_FLUSH_TIME_MAX);
     }
 }

@@ -9,7 +9,8 @@
 #![allow(clippy::disallowed_methods, reason = "a thread of the test reads what the program logs")]
 #![allow(dead_code, reason = "each test program uses its part of it")]
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Read, Write};
+use std::os::fd::OwnedFd;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -49,6 +50,13 @@ pub fn under_ulimit(limit: &str, arguments: &[&str]) -> Output {
     let mut command = Command::new("sh");
     command.args(["-c", &script, "sh", env!("CARGO_BIN_EXE_orlop")]).args(arguments).env_clear();
     command.env("PATH", "/usr/bin:/bin").stdin(Stdio::null()).output().unwrap()
+}
+
+/// A pipe that takes nothing more.
+pub fn full_pipe() -> (PipeReader, PipeWriter) {
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(&vec![0; rustix::pipe::fcntl_getpipe_size(&writer).unwrap()]).unwrap();
+    (reader, writer)
 }
 
 fn command(arguments: &[&str]) -> Command {
@@ -123,6 +131,14 @@ impl Program {
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let log = child.stderr.take().map_or_else(|| Log::of(std::io::empty()), Log::of);
         Program { child, stdout, log }
+    }
+
+    /// Starts the program with a standard output that is full, and stays so unless it is read here.
+    pub fn start_with_full_output(arguments: &[&str]) -> Program {
+        let (stdout, writer) = full_pipe();
+        let mut child = command(arguments).stdout(writer).stderr(Stdio::piped()).spawn().unwrap();
+        let log = Log::of(child.stderr.take().unwrap());
+        Program { child, stdout: BufReader::new(OwnedFd::from(stdout).into()), log }
     }
 
     /// Waits for the lines that say that it serves.
