@@ -181,7 +181,8 @@ impl Ownership {
                     let ownership = self.clone();
                     let (line, recalls, leaving) = (line.clone(), recalls.clone(), leaving.clone());
                     let spawn = &self.opening.world.supervisor;
-                    spawn.spawn("tenure", TaskKind::Request, async move {
+                    // After a panic nobody would be told that the partition is free, and nobody else get it.
+                    spawn.spawn("tenure", TaskKind::Essential, async move {
                         let asking = ownership.asking(tenure, line.clone(), (recalled, unsettled));
                         ownership.tenure(asking, before, &leaving).await;
                         recalls.lock().remove(&tenure);
