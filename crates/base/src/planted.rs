@@ -85,6 +85,14 @@ pub enum PlantedBug {
     AskJoined,
     /// R25: the ends of the logs are read in a later snapshot than the keys.
     LoadedInTwo,
+    /// R5: a process gets its name back from a later one.
+    NameShared,
+    /// R6: a revision is read while something below it is on its way.
+    ReadUnresolved,
+    /// R24: the past of a partition is read from its own log alone.
+    LineageIgnored,
+    /// R29: the leader reads what is visible, without waiting for what was acknowledged.
+    AcknowledgedUnawaited,
 }
 
 impl PlantedBug {
@@ -113,7 +121,7 @@ impl PlantedBug {
     ];
 
     /// Rules of the protocol, taken out. Each has a test that fails then: see `is_found_by`.
-    pub const RULES: [PlantedBug; 19] = [
+    pub const RULES: [PlantedBug; 23] = [
         PlantedBug::SlotOverwritten,
         PlantedBug::NoSecondLook,
         PlantedBug::TrimmedTakenForEnd,
@@ -133,6 +141,10 @@ impl PlantedBug {
         PlantedBug::FutureUnasked,
         PlantedBug::AskJoined,
         PlantedBug::LoadedInTwo,
+        PlantedBug::NameShared,
+        PlantedBug::ReadUnresolved,
+        PlantedBug::LineageIgnored,
+        PlantedBug::AcknowledgedUnawaited,
     ];
 
     /// What it is called where words are typed.
@@ -177,6 +189,10 @@ impl PlantedBug {
             PlantedBug::FutureUnasked => "future-unasked",
             PlantedBug::AskJoined => "ask-joined",
             PlantedBug::LoadedInTwo => "loaded-in-two",
+            PlantedBug::NameShared => "name-shared",
+            PlantedBug::ReadUnresolved => "read-unresolved",
+            PlantedBug::LineageIgnored => "lineage-ignored",
+            PlantedBug::AcknowledgedUnawaited => "acknowledged-unawaited",
         }
     }
 

@@ -155,7 +155,7 @@ impl Members {
 
 impl Entry {
     fn heard(&mut self, member: Member, now: Duration) -> Result<(), Refused> {
-        if self.replaced.contains(&member.incarnation) {
+        if self.replaced.contains(&member.incarnation) && !is_planted(PlantedBug::NameShared) {
             return Err(Refused::Replaced);
         }
         let (known, older) = (self.member.started_at, self.member.incarnation);
@@ -243,6 +243,12 @@ mod tests {
         assert_eq!(members.heard(member("a", 1), secs(0.5)), Err(Refused::Replaced));
         assert_eq!(members.heard(member("a", 2), secs(0.5)), Err(Refused::Replaced));
         assert_eq!(members.live(secs(0.5)), [member("a", 3)]);
+    }
+
+    #[test]
+    fn without_r5_they_take_it_from_each_other() {
+        let test = "members::tests::of_two_with_one_name_the_later_one_stays";
+        assert!(base::is_found_by(PlantedBug::NameShared, test).unwrap());
     }
 
     #[test]

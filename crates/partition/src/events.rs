@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use base::{PlantedBug, is_planted};
 use bytes::Bytes;
 use engine::{Direction, Scan, Snapshot};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -168,7 +169,8 @@ impl Shared {
         // Not as this process knows them: what is split by now may have been written where it does not look yet.
         let map = partition_map(snapshot, &self.space).await?;
         // Also the logs of the partitions that those of the range were split off.
-        let logs: BTreeSet<_> = map.logs_of(range, from).into_iter().map(PartitionId::at).collect();
+        let since = if is_planted(PlantedBug::LineageIgnored) { Revision::MAX } else { from };
+        let logs: BTreeSet<_> = map.logs_of(range, since).into_iter().map(PartitionId::at).collect();
         let is_whole_store = logs.len() == 1 && map.count() == 1;
         let revisions = &revisions;
         let read = |log| async move {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::{Clock, Failure, Supervisor, before};
+use base::{Clock, Failure, PlantedBug, Supervisor, before, is_planted};
 use engine::{Engine, Snapshot};
 use layout::KeySpace;
 use layout::log::{Incarnation, PartitionId, Slot};
@@ -312,7 +312,7 @@ impl Shared {
 
     /// Holds the state at `revision` for a reader, unless it is compacted or has not happened yet.
     pub(crate) fn pin(&self, revision: Revision) -> Result<Pin, ReadFailure> {
-        if revision > self.published() {
+        if revision > self.published() && !is_planted(PlantedBug::ReadUnresolved) {
             return Err(ReadFailure::FutureRevision);
         }
         // Pinned before the look at the compacted revision: see `Pins`.

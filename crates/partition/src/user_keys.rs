@@ -300,7 +300,9 @@ impl UserKeys {
     /// of a compaction before it hears of everything below.
     async fn open(&self, at: ReadRevision) -> Result<View, ReadFailure> {
         // What happened in one partition may be known before what came before it in another.
-        if let ReadRevision::At(revision) = at {
+        if let ReadRevision::At(revision) = at
+            && !is_planted(PlantedBug::ReadUnresolved)
+        {
             self.reached(revision).await?;
         }
         loop {
@@ -320,6 +322,9 @@ impl UserKeys {
             // First: what is acknowledged while the engine is asked need not be waited for.
             let newest = self.shared.newest();
             self.leadership.confirm().await?;
+            if is_planted(PlantedBug::AcknowledgedUnawaited) {
+                return Ok(());
+            }
             return self.arrived(newest).await;
         }
         if *self.shared.lag.borrow() >= LAGGING_TIME_MIN {

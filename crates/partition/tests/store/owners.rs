@@ -9,13 +9,13 @@ use engine::fault::{CommitFault, FaultEngine, ReadFault};
 use engine::{Engine, MemoryEngine};
 use futures_util::FutureExt;
 use futures_util::future::{join, join3};
-use layout::log::{Epoch, Incarnation, PartitionId};
+use layout::log::{Epoch, Incarnation, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::system::Alarm;
 use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{
-    Assignments, Before, Detached, FromOwner, Grant, Presence, Proof, ReadFailure, Settings, SplitFailure,
-    Store, Tenure, ToOwner, TxnFailure, World,
+    Assignments, Before, Detached, FromOwner, Grant, Presence, Proof, ReadFailure, Settings, Settled,
+    SplitFailure, Store, Tenure, ToOwner, TxnFailure, World,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
@@ -666,6 +666,31 @@ async fn an_owner_keeps_its_partition_while_the_leader_is_as_slow() {
             lent.put_in(SLOW).await;
         }
         assert_eq!(lent.state().await, (None, 1));
+    })
+    .await;
+}
+
+/// The leader cannot tell whether its answer has arrived, and what the owner does with it.
+#[tokio::test]
+async fn nothing_is_read_above_revisions_that_are_on_their_way_to_an_owner() {
+    let settings = Settings { partitions: PartitionMap::split_at(&[key("m")]).unwrap(), ..retentive() };
+    let world = world(Arc::new(MemoryEngine::new()), Arc::default(), 1);
+    let leader = Store::open(world, settings).await.unwrap();
+    over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, hears| {
+        says.send(FromOwner::Owns(tenure)).unwrap();
+        says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), Proof::Slot)).unwrap();
+        let Some(ToOwner::Granted(_, 1, Ok(Grant { taker, .. }))) = hears.recv().await else { panic!() };
+        let written = leader.keys.txn(put("z", "1")).await.unwrap().revision;
+        let mut newest = pin!(leader.keys.view(ReadRevision::Latest));
+        let mut at_written = pin!(leader.keys.serializable_view(ReadRevision::At(written)));
+        for _ in 0..2 {
+            assert!(newest.as_mut().now_or_never().is_none(), "R29");
+            assert!(at_written.as_mut().now_or_never().is_none(), "R6");
+            settle().await;
+        }
+        let unused = Settled { taker, slot: Slot(0), events: Vec::new() };
+        says.send(FromOwner::Settle(tenure, 0, unused)).unwrap();
+        assert_eq!([newest.await.unwrap().revision(), at_written.await.unwrap().revision()], [written; 2]);
     })
     .await;
 }

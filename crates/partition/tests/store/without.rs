@@ -92,6 +92,14 @@ fn r4_an_empty_slot_may_have_been_trimmed() {
 }
 
 #[test]
+fn r6_r14_r29_a_read_waits_for_revisions_that_are_on_their_way() {
+    let test = "owners::nothing_is_read_above_revisions_that_are_on_their_way_to_an_owner";
+    for bug in [PlantedBug::ReadUnresolved, PlantedBug::AheadOfOthers, PlantedBug::AcknowledgedUnawaited] {
+        assert!(is_found_by(bug, test).unwrap(), "{bug:?}");
+    }
+}
+
+#[test]
 fn r7_who_has_slept_meets_a_taken_slot() {
     let test =
         "ownership::an_owner_that_slept_through_takeovers_and_a_compaction_writes_nothing_into_the_past";
@@ -127,6 +135,12 @@ fn r19_a_takeover_settles_what_the_dead_have_left() {
 fn r23_versions_go_in_the_order_in_which_they_were_replaced() {
     let test = "compaction::a_crash_within_a_slot_that_has_freed_much_raises_no_key_from_the_dead";
     assert!(is_found_by(PlantedBug::ReclaimsOutOfOrder, test).unwrap());
+}
+
+#[test]
+fn r24_the_past_is_in_the_logs_of_the_lineage() {
+    let test = "splits::what_is_split_goes_on_where_it_was_and_moves_no_data";
+    assert!(is_found_by(PlantedBug::LineageIgnored, test).unwrap());
 }
 
 #[test]

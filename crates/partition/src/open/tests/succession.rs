@@ -106,34 +106,45 @@ async fn a_hundred_partitions_more_cost_a_takeover_one_commit_and_a_look_at_each
     assert_eq!([of_100_more(false, reads).await, of_100_more(true, reads).await], [200, 0]);
 }
 
-/// How many calls of the engine lie one behind the other between a leader's last record and the moment that the next one takes writes.
-async fn calls_in_a_row(partitions: u64) -> u32 {
-    const CALL: Duration = Duration::from_millis(1);
+/// The time between a leader's last record and the moment that the next one takes writes, where nothing takes any but each `call` of the engine.
+async fn time_to_lead(partitions: u64, is_planned: bool, call: Duration) -> Duration {
+    const STEP: Duration = Duration::from_millis(1);
     let engine = Arc::<Troubled>::default();
     let leader = leader_of(partitions, &engine).await;
     let (next, candidate, way) = follower(&engine, 1).await;
     next.replica.logs_end_at(leader.assignments().ends());
-    leader.system.give_up();
+    if is_planned {
+        leader.system.give_up();
+    }
     // tokio's time moves only when nothing else can.
-    let rest = || tokio::time::sleep(CALL);
+    let rest = || tokio::time::sleep(STEP);
     rest().await;
-    way.script_reads([ReadFault::Delay(CALL); 1000]);
-    way.script_commits([CommitFault::Delay(CALL); 1000]);
-    let (mut leading, mut calls) = (pin!(candidate.lead()), 0);
+    way.script_reads([ReadFault::Delay(call); 1000]);
+    way.script_commits([CommitFault::Delay(call); 1000]);
+    let (mut leading, begun) = (pin!(candidate.lead()), engine.clock.now());
     loop {
         tokio::select! {
             biased;
-            led = &mut leading => return led.map(|()| calls).unwrap(),
-            () = rest() => engine.clock.advance(CALL),
+            led = &mut leading => return led.map(|()| engine.clock.now() - begun).unwrap(),
+            () = rest() => engine.clock.advance(STEP),
         }
-        calls += 1;
     }
 }
 
 /// Nobody writes meanwhile. On TiKV a snapshot is one round trip, a read two and a commit four.
 #[tokio::test(start_paused = true)]
 async fn a_thousand_partitions_are_taken_over_in_as_few_calls_in_a_row_as_two() {
-    assert_eq!([calls_in_a_row(2).await, calls_in_a_row(1000).await], [19, 19]);
+    let call = Duration::from_millis(1);
+    assert_eq!([time_to_lead(2, true, call).await, time_to_lead(1000, true, call).await], [19 * call; 2]);
+}
+
+/// With the default lease, on a clock that is the test's: what a machine adds is in docs/performance.md.
+#[tokio::test(start_paused = true)]
+async fn the_next_one_leads_200_ms_after_a_stop_and_3_s_after_a_crash_where_a_call_takes_10_ms() {
+    let call = Duration::from_millis(10);
+    let (stop, crash) = (time_to_lead(5, true, call).await, time_to_lead(5, false, call).await);
+    assert!(stop <= Duration::from_millis(200), "{stop:?}");
+    assert!((LEASE.length..=Duration::from_secs(3)).contains(&crash), "{crash:?}");
 }
 
 /// Does something `meanwhile`, when a candidate is about to commit the takeovers of the user keys.

@@ -177,6 +177,21 @@ mod tests {
         }
     }
 
+    /// As namespaces are written: the first of 60 partitions takes fifteen times what the last one does.
+    #[test]
+    fn under_uneven_load_each_has_its_share_of_the_writes_within_a_fifth() {
+        let mut partitions = weighing((4..64).map(|rank| PARTITION_WEIGHT + 40_000 / rank));
+        let all: u64 = partitions.iter().map(Partition::rate).sum();
+        for others in 1..=3 {
+            settle(&mut partitions, &members(others));
+            let share = all / (others as u64 + 1);
+            for who in members(others).into_iter().map(Some).chain([None]) {
+                let has: u64 = partitions.iter().filter(|of| of.owner == who).map(Partition::rate).sum();
+                assert!(has.abs_diff(share) <= share / 5, "{who:?} has {has}, a share is {share}");
+            }
+        }
+    }
+
     #[test]
     fn a_hot_partition_that_has_a_member_for_itself_does_not_keep_the_others_where_they_are() {
         let (owned, _) = settle(&mut weighing([5900, 1000, 1000, 1000, 1000, 1000]), &members(3));
