@@ -12,7 +12,8 @@ pub trait Clock: Send + Sync + 'static {
     /// The time since the clock's epoch. It runs on while the machine is suspended.
     fn now(&self) -> Duration;
 
-    /// Completes when `now()` has reached `deadline`.
+    /// Completes when `now()` has reached `deadline`; after a suspend later, by what was left of the sleep at most. So whether
+    /// something has run out is asked of `now()`.
     fn sleep_until(&self, deadline: Duration) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 
     /// Completes when `length` has passed since the call.
