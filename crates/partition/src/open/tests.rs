@@ -685,3 +685,22 @@ async fn a_pause_of_the_leader_is_not_taken_for_lag_of_who_follows() {
         assert_eq!(store.keeps_up(Duration::from_millis(500)).await, keeps_up, "{answers:?}");
     }
 }
+
+/// The records of the two lie in different regions.
+#[tokio::test]
+async fn a_compaction_is_not_refused_with_a_lease_that_shares_its_record() {
+    let space = KeySpace::default();
+    for (down, is_compacted) in [(space.system_span(), true), (space.meta_span(), false)] {
+        let engine = Arc::<Troubled>::default();
+        let way = Arc::new(FaultEngine::new(engine.clone()));
+        let store = Store::open(World { engine: way.clone(), ..engine.world(1) }, leased()).await.unwrap();
+        let revision = put(&store.keys, "k").await;
+        way.take_down([down.into()]);
+        let grant = store.system.grant(LeaseId(1), LeaseTtl::clamped(60, 1).unwrap());
+        let both = futures_util::future::join(store.system.compact(revision), grant);
+        let (compacted, granted) = engine.within(10 * LEASE.length, both).await.unwrap();
+        // Which of the regions is down is not known, so the lease goes either way.
+        assert!(matches!(granted, Err(crate::SystemFailure::Unavailable(_))), "{granted:?}");
+        assert_eq!([compacted.is_ok(), store.system.compacted().is_some()], [is_compacted; 2]);
+    }
+}
