@@ -116,7 +116,12 @@ async fn import(arguments: &ImportArguments) -> Result<Loaded, ImportCommandFail
 
     let founding = arguments.store.found(&arguments.splits).await?;
     let loaded = async {
-        let import = founding.import().await.map_err(LoadFailure::NotBegun)?;
+        let import = founding.import().await;
+        let import = import.map_err(if founding.was_marked() {
+            LoadFailure::Import
+        } else {
+            LoadFailure::NotBegun
+        })?;
         progress.phase("writing the keys");
         survey.load(&snapshot, import, revision, &mut progress).await
     };

@@ -183,6 +183,7 @@ async fn restore(arguments: &RestoreArguments) -> Result<(Checked, Revision), Re
         Err(source @ (ImportFailure::NotEmpty | ImportFailure::Unfinished)) => {
             Err(RestoreFailure::Occupied { place, source })
         }
+        Err(source) if founding.was_marked() => Err(RestoreFailure::Import { place, source }),
         Err(source) => Err(RestoreFailure::NotBegun { place, source }),
     };
     founding.engine.close().await;

@@ -174,6 +174,11 @@ impl Founding {
         }
     }
 
+    /// Whether servers were kept out before anything was written.
+    pub(super) fn was_marked(&self) -> bool {
+        self.marked.is_some()
+    }
+
     /// Takes the mark away, when there is a record that says that the store is not finished.
     pub(super) fn begun(&self) -> Result<(), StoreFailure> {
         let Some(dir) = &self.marked else { return Ok(()) };

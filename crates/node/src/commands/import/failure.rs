@@ -138,7 +138,8 @@ impl LoadFailure {
             LoadFailure::Read(error) => {
                 ImportCommandFailure::Snapshot { file: file.to_owned(), source: error.into() }
             }
-            LoadFailure::NotBegun(source @ (ImportFailure::NotEmpty | ImportFailure::Unfinished)) => {
+            LoadFailure::NotBegun(source @ (ImportFailure::NotEmpty | ImportFailure::Unfinished))
+            | LoadFailure::Import(source @ (ImportFailure::NotEmpty | ImportFailure::Unfinished)) => {
                 ImportCommandFailure::Occupied { place: place.to_owned(), source }
             }
             LoadFailure::NotBegun(source) => {
