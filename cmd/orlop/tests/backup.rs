@@ -193,6 +193,34 @@ async fn a_backup_that_broke_off_anywhere_is_gone_on_with_at_its_revision() {
     stop(server);
 }
 
+/// Behind a restart only the engine tells of the backup's revision, and the server sends empty pieces while it passes over them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_gone_on_with_over_deleted_keys_before_and_behind_where_it_broke_off() {
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, file) = (temp.path().join("store"), temp.path().join("a.backup"));
+    let (server, address, channel) = start(&dir).await;
+    fill(&channel).await;
+    for (start, end) in [("/a", "/b"), ("/y", "/z")] {
+        let keys = Vec::from_iter((0..200).map(|number| format!("{start}{number}")));
+        together(keys.iter().map(|key| put(&channel, key, b"x", 0))).await;
+        let delete = DeleteRangeRequest { key: start.into(), range_end: end.into(), prev_kv: false };
+        KvClient::new(channel.clone()).delete_range(delete).await.unwrap();
+    }
+    succeeded(&backup(&address, &file, &[]));
+    put(&channel, "/registry/later", b"x", 0).await;
+    drop(channel);
+    stop(server);
+    let whole = std::fs::read(&file).unwrap();
+    std::fs::remove_file(&file).unwrap();
+    std::fs::write(temp.path().join("a.backup.partial"), &whole[..whole.len() / 2]).unwrap();
+
+    let (server, address, channel) = start(&dir).await;
+    succeeded(&backup(&address, &file, &["--resume"]));
+    assert!(std::fs::read(&file).unwrap() == whole);
+    drop(channel);
+    stop(server);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_not_gone_on_with_when_the_store_was_put_back_meanwhile() {
     let temp = tempfile::tempdir().unwrap();

@@ -49,6 +49,7 @@ pub use leases::Leases;
 pub use metrics::{Metrics, metrics_page};
 pub use peer::{Departure, Fleet, SetAside, SplitAbove};
 pub use permissions::{Permissions, PermissionsError};
+pub use rpc::range_stream::EMPTY_PIECES_HEADER;
 pub use serve::{Listener, ServeError, Serves};
 pub use server::{Parts, Server};
 pub use socket::Socket;

@@ -255,13 +255,14 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (_, extensions, request) = request.into_parts();
+        let (metadata, extensions, request) = request.into_parts();
         let (access, serializable) = (self.0.access(&extensions), request.serializable);
         let op = from_proto::range_stream(request)?;
         access.read(&op.range)?;
         self.0.hot.read(op.range.start());
         self.0.metrics.mvcc.ranges.inc();
-        Ok(Response::new(range_stream::pieces(self.0.clone(), extensions, op, serializable)))
+        let pieces = range_stream::pieces(self.0.clone(), extensions, op, serializable);
+        Ok(Response::new(range_stream::wanted(pieces, &metadata)))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

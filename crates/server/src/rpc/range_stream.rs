@@ -17,6 +17,7 @@ use model::RangeOp;
 use partition::ReadFailure;
 use proto::spliced::{RangeResponse, RangeStreamResponse};
 use tokio::sync::SemaphorePermit;
+use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
 use crate::backend::Backend;
@@ -28,12 +29,17 @@ pub(super) use cursor::Cursor;
 /// So many pieces of one stream are read at a time, or wait for its client.
 const PIECES_AT_ONCE_MAX: usize = 3;
 
+/// The header by which a call asks for empty pieces too: its client can then tell a server that passes over many deleted keys from
+/// one that has gone. Its value says nothing.
+pub const EMPTY_PIECES_HEADER: &str = "orlop-empty-pieces";
+
 type Piece = Result<RangeStreamResponse, Status>;
 
 /// A piece that is being read, or was.
 type Begun = BoxFuture<'static, Result<Result<RangeResponse, ReadFailure>, Cancelled>>;
 
-/// The answer to `op`, in pieces. None but the last is empty: kube-apiserver would fail its list for that.
+/// The answer to `op`, in pieces. A step over the records of an old state may meet only keys that were deleted, or made later: its
+/// piece is empty.
 pub(crate) fn pieces(
     backend: Arc<Backend>,
     extensions: Extensions,
@@ -41,10 +47,18 @@ pub(crate) fn pieces(
     serializable: bool,
 ) -> BoxStream<'static, Piece> {
     let cursor = Cursor::new(backend.clone(), op, serializable);
-    // A step over the records of an old state may meet only keys that were deleted, or made later.
-    let tells_something = |piece: &RangeResponse| ready(!piece.kvs.is_empty() || piece.header.is_some());
-    let pieces = pieces_from(backend, extensions, cursor).try_filter(tells_something);
+    let pieces = pieces_from(backend, extensions, cursor);
     pieces.map_ok(|piece| RangeStreamResponse { range_response: Some(piece) }).boxed()
+}
+
+/// Those that the call with this metadata is sent. Unless it [asks](EMPTY_PIECES_HEADER), none but the last is empty: kube-apiserver
+/// would fail its list for that.
+pub(crate) fn wanted(pieces: BoxStream<'static, Piece>, metadata: &MetadataMap) -> BoxStream<'static, Piece> {
+    if metadata.contains_key(EMPTY_PIECES_HEADER) {
+        return pieces;
+    }
+    let tells_something = |piece: &RangeResponse| !piece.kvs.is_empty() || piece.header.is_some();
+    pieces.try_filter(move |piece| ready(piece.range_response.as_ref().is_some_and(tells_something))).boxed()
 }
 
 /// The pieces that `cursor` has before it. Nothing comes behind an error.

@@ -68,7 +68,7 @@ impl Source {
 
     async fn list(&mut self, begun: &Begun) -> Result<List, BackupFailure> {
         let request = RangeRequest { keys_only: true, ..behind(begun) };
-        let mut pieces = in_time(self.kv.range_stream(request)).await?.into_inner();
+        let mut pieces = self.pieces(request).await?;
         let (mut keys, mut bytes) = (Vec::new(), 0);
         while let Some(RangeResponse { header, kvs, .. }) = next(&mut pieces).await? {
             bytes += kvs.iter().map(|kv| size_of::<KeyValue>() + kv.key.len()).sum::<usize>();

@@ -6,8 +6,9 @@ use backup::Head;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use tonic::Streaming;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
+use tonic::{Request, Streaming};
 
 use super::failure::BackupFailure;
 use super::file::{Begun, Target};
@@ -68,7 +69,7 @@ impl Source {
             keys_only: true,
             ..RangeRequest::default()
         };
-        let mut pieces = in_time(self.kv.range_stream(request)).await?.into_inner();
+        let mut pieces = self.pieces(request).await?;
         let mut keys = 0;
         while let Some(RangeResponse { header, kvs, .. }) = next(&mut pieces).await? {
             kvs.iter().try_for_each(|listed| copied.has(listed))?;
@@ -96,7 +97,7 @@ impl Source {
         target: &Target,
         bar: &Bar,
     ) -> Result<(), BackupFailure> {
-        let mut pieces = in_time(self.kv.range_stream(behind(begun))).await?.into_inner();
+        let mut pieces = self.pieces(behind(begun)).await?;
         while let Some(RangeResponse { header, kvs, .. }) = next(&mut pieces).await? {
             for key_value in &kvs {
                 begun.key(key_value, target)?;
@@ -107,6 +108,16 @@ impl Source {
             }
         }
         Err(BackupFailure::Early)
+    }
+
+    /// Begins a list. Pieces may be empty: a server would else be taken for gone while it passes over many deleted keys.
+    pub(super) async fn pieces(
+        &mut self,
+        range: RangeRequest,
+    ) -> Result<Streaming<RangeStreamResponse>, BackupFailure> {
+        let mut request = Request::new(range);
+        request.metadata_mut().insert(server::EMPTY_PIECES_HEADER, MetadataValue::from_static("true"));
+        Ok(in_time(self.kv.range_stream(request)).await?.into_inner())
     }
 }
 

@@ -10,10 +10,10 @@ use model::{DeleteOp, Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, Rea
 use partition::{Authority, Confirmed, NotConfirmed, Presence, Settings, Store, World};
 use prometheus_client::registry::Registry;
 use proto::etcdserverpb::RangeRequest;
+use proto::service::kv_server::Kv;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::coop::unconstrained;
 use tonic::Request;
-use tonic::metadata::MetadataMap;
 use watch::History;
 
 use super::*;
@@ -384,18 +384,35 @@ fn key(number: usize) -> Key {
     Key::new(format!("{number:03}")).unwrap()
 }
 
+/// How many pieces before the last are empty, for a call with this metadata that lists ten keys among deleted ones.
+async fn empty_pieces_for(metadata: MetadataMap) -> usize {
+    let (_, server) = forgetful(at_once()).await;
+    let deleted = [KeyRange::below("100"), KeyRange::between(&key(105), "900"), KeyRange::from(&key(905))];
+    let ReadRevision::At(revision) = forgotten(&server, 3, &deleted).await.revision else { panic!() };
+    let (key, range_end, revision) = ("\0".into(), "\0".into(), revision.get());
+    let message = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
+    let request = Request::from_parts(metadata, Extensions::new(), message);
+    let stream = KvService(server.shared.backend.clone()).range_stream(request).await.unwrap();
+    let all: Vec<_> = stream.into_inner().collect().await;
+    let told: Vec<_> = all.iter().flatten().filter_map(|piece| piece.range_response.as_ref()).collect();
+    let (last, others) = told.split_last().unwrap();
+    let empty = others.iter().filter(|piece| piece.kvs.is_empty()).count();
+    assert_eq!((last.header.is_some(), last.count, last.more), (true, 10, false));
+    assert_eq!(keys_of(all), Vec::from_iter((100..105).chain(900..905)));
+    empty
+}
+
 /// kube-apiserver: "no results were found, but etcd indicated there were more values remaining".
 #[tokio::test]
 async fn no_piece_but_the_last_is_empty_however_many_deleted_keys_lie_between() {
-    let (_, server) = forgetful(at_once()).await;
-    let deleted = [KeyRange::below("100"), KeyRange::between(&key(105), "900"), KeyRange::from(&key(905))];
-    let op = forgotten(&server, 3, &deleted).await;
-    let all: Vec<_> = pieces(server.shared.backend.clone(), Extensions::new(), op, false).collect().await;
-    let told: Vec<_> = all.iter().flatten().filter_map(|piece| piece.range_response.as_ref()).collect();
-    let (last, others) = told.split_last().unwrap();
-    assert!(others.iter().all(|piece| !piece.kvs.is_empty()));
-    assert_eq!((last.header.is_some(), last.count, last.more), (true, 10, false));
-    assert_eq!(keys_of(all), Vec::from_iter((100..105).chain(900..905)));
+    assert_eq!(empty_pieces_for(MetadataMap::new()).await, 0);
+}
+
+#[tokio::test]
+async fn who_asks_for_empty_pieces_hears_of_steps_over_deleted_keys() {
+    let mut metadata = MetadataMap::new();
+    metadata.insert(EMPTY_PIECES_HEADER, "true".parse().unwrap());
+    assert!(empty_pieces_for(metadata).await > 0);
 }
 
 /// kube-apiserver asks for each page of a list as a stream with a limit.
