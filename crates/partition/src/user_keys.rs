@@ -1,9 +1,9 @@
 mod answer;
 mod answered;
+mod doomed;
 mod leases;
 mod put_off;
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use base::{Clock, PlantedBug, before, is_planted};
@@ -269,6 +269,10 @@ impl UserKeys {
             self.shared.look_up(|map| (self.commands.for_txn(&txn, map), map.count()));
         let mut doomed_keys = 0;
         let _ = self.count_doomed(&txn, &mut doomed_keys);
+        if doomed_keys == self.shared.batch.txn_changes_max {
+            // Boxed: it is rare, and each write would take room for it.
+            Box::pin(self.refuse_too_large(&txn)).await?;
+        }
         let command = |reply| Command::Txn(txn, Reply { doomed_keys, partitions, ..reply });
         Ok((self.ask(&commands, weight_bytes, command).await?, pin))
     }
@@ -421,26 +425,6 @@ impl UserKeys {
     /// The published revision, as it moves.
     pub fn revisions(&self) -> watch::Receiver<Revision> {
         self.shared.subscribe()
-    }
-
-    /// Adds the `keys` in the ranges that either branch deletes, until they are all there are, or as many as one may delete. Deletions of
-    /// single keys, which is all that Kubernetes makes, do not look at the index.
-    fn count_doomed(&self, txn: &Txn, keys: &mut usize) -> ControlFlow<()> {
-        for op in txn.success.iter().chain(&txn.failure) {
-            match op {
-                Op::Delete(DeleteOp { range, .. }) if !range.is_single() => {
-                    let keys_max =
-                        self.shared.state.read().index.len().min(self.shared.batch.txn_changes_max);
-                    *keys = keys_max.min(*keys + self.keys_in(range));
-                    if *keys == keys_max {
-                        return ControlFlow::Break(());
-                    }
-                }
-                Op::Txn(nested) => self.count_doomed(nested, keys)?,
-                Op::Range(_) | Op::Put(_) | Op::Delete(_) => {}
-            }
-        }
-        ControlFlow::Continue(())
     }
 
     fn keys_in(&self, range: &KeyRange) -> usize {

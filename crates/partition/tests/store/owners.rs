@@ -12,10 +12,10 @@ use futures_util::future::{join, join3};
 use layout::log::{Epoch, Incarnation, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::system::Alarm;
-use model::{EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
+use model::{DeleteOp, EventBatch, KeyRange, LeaseId, LeaseTtl, Op, RangeOp, ReadRevision, Revision, Txn};
 use partition::{
-    Assignments, Before, Detached, FromOwner, Grant, Presence, Proof, ReadFailure, Settings, Settled,
-    SplitFailure, Store, Tenure, ToOwner, TxnFailure, World,
+    Assignments, BatchLimits, Before, Detached, FromOwner, Grant, Presence, Proof, ReadFailure, Settings,
+    Settled, SplitFailure, Store, Tenure, ToOwner, TxnFailure, World,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
@@ -392,8 +392,12 @@ impl Lent {
 }
 
 async fn with_lent(script: impl AsyncFnOnce(&Lent)) {
+    with_lent_by(retentive(), script).await;
+}
+
+async fn with_lent_by(settings: Settings, script: impl AsyncFnOnce(&Lent)) {
     let (clock, memory) = (Arc::<ManualClock>::default(), Arc::new(MemoryEngine::new()));
-    let settings = Settings { partitions: PartitionMap::split_at(&[key("m")]).unwrap(), ..retentive() };
+    let settings = Settings { partitions: PartitionMap::split_at(&[key("m")]).unwrap(), ..settings };
     let (first, second) = (way_to(memory.clone(), &clock), way_to(memory, &clock));
     let leader = Store::open(world(first.clone(), clock.clone(), 1), settings.clone()).await.unwrap();
     let joining = Store::join(world(second.clone(), clock.clone(), 2), settings, Presence::default());
@@ -888,6 +892,47 @@ async fn a_line_that_breaks_with_something_undone_is_a_failure_that_outlives_it(
     .await;
     assert_eq!(assignments.failures(member), 2, "it had nothing left to do");
     assert_eq!(assignments.failures(Incarnation(8)), 0, "who is started again is another one");
+}
+
+#[tokio::test]
+async fn a_deletion_that_is_too_large_fetches_no_partition_and_one_that_just_fits_is_made() {
+    let batch = BatchLimits { txn_changes_max: 2, ..retentive().batch };
+    with_lent_by(Settings { batch, ..retentive() }, async |lent| {
+        let (leader, owner) = (&lent.leader.0, &lent.owner.0);
+        for (server, name) in [(leader, "y"), (leader, "z"), (owner, "a")] {
+            server.keys.txn(put(name, "x")).await.unwrap();
+        }
+        let all = Txn::only(Op::Delete(DeleteOp { range: KeyRange::all(), return_previous: false }));
+        assert_eq!(leader.keys.txn(all.clone()).await, Err(TxnFailure::TooLarge(3, 2)));
+        assert_eq!(lent.state().await, (Some(owner.incarnation), 0));
+        owner.keys.txn(delete("a")).await.unwrap();
+        leader.keys.txn(all).await.unwrap();
+        assert_eq!(leader.keys.key_count(), 0);
+    })
+    .await;
+}
+
+/// Nobody would be told that the partition is free.
+#[tokio::test]
+async fn an_owner_whose_tenure_panics_ends() {
+    let (clock, memory) = (Arc::<ManualClock>::default(), Arc::new(MemoryEngine::new()));
+    let leader = Store::open(world(memory.clone(), clock.clone(), 1), retentive()).await.unwrap();
+    let way = Arc::new(FaultEngine::with_delay(memory, Arc::new(|_| panic!("a bug"))));
+    let second = world(way.clone(), clock, 2);
+    let tasks = second.supervisor.clone();
+    let (owner, _candidate) = Store::join(second, retentive(), Presence::default()).await.unwrap();
+    let (says, from_leader) = mpsc::unbounded_channel();
+    let (to_leader, _hears) = mpsc::unbounded_channel();
+    way.script_commits([CommitFault::Delay(Duration::ZERO)]);
+    let tenure = Tenure { partition: USER, epoch: Epoch::in_term(Epoch(leader.term()), 1).unwrap() };
+    let before =
+        Before { slot: leader.assignments().ends().slots[&USER], revision: Revision::FIRST, partitions: 1 };
+    says.send(ToOwner::Assign(tenure, before)).unwrap();
+    tokio::select! {
+        () = owner.own(from_leader, to_leader) => {}
+        () = settle() => {}
+    }
+    assert_eq!(tasks.failure().unwrap().task, "tenure");
 }
 
 #[tokio::test]
