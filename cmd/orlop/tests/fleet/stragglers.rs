@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use base::{Clock, SystemClock};
+use proto::operator::ListRequest;
+use proto::operator::partitions_client::PartitionsClient;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 
-use crate::clients::{get, put};
+use crate::clients::{get, pause, put};
 use crate::cluster::Cluster;
 use crate::members::{Member, STEADY, members_with};
 
@@ -45,6 +47,42 @@ async fn a_follower_that_straggles_owns_nothing_until_it_is_quick_again() {
     assert_eq!(get(&channel, "key").await.unwrap(), "1");
     slow.until(OWNED, |owned| owned == 1).await;
     slow.until("orlop_straggler", |is| is == 0).await;
+}
+
+/// Nobody could take it over.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_straggles_keeps_a_partition_whose_log_is_down() {
+    const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+    let cluster = Cluster::with_faults();
+    let flags = ["--initial-partition-splits=b,c,d", STEADY];
+    let [leader, slow] = members_with(&cluster, ["a", "b"], &flags).await;
+    slow.until(OWNED, |owned| owned == 2).await;
+    let channel = leader.connect().await;
+    let owners = async || {
+        let listed = PartitionsClient::new(channel.clone()).list(ListRequest {}).await.unwrap().into_inner();
+        Vec::from_iter(listed.partitions.into_iter().map(|partition| partition.owner))
+    };
+    let owned_by = async |name| owners().await.iter().filter(|owner| *owner == name).count();
+    while owned_by("b").await < 2 {
+        pause().await;
+    }
+    // One region for a log of each: the leader finds it down when it writes its own.
+    let before = owners().await;
+    let first = before.windows(2).position(|pair| pair[0] != pair[1]).unwrap();
+    let (leaders, kept) = if before[first] == "a" { (first, first + 1) } else { (first + 1, first) };
+    let region_from = |place: usize| cluster.region_from_log(u8::try_from(place + 1).unwrap());
+    let [_, _, region] = [first, first + 2, first].map(region_from);
+    put(&channel, KEYS[leaders], "1").await.unwrap();
+    cluster.take_down(&region);
+    put(&channel, KEYS[leaders], "2").await.unwrap_err();
+    leader.until("orlop_engine_unavailable_regions", |regions| regions == 1).await;
+    let other_is_back = async {
+        while owned_by("a").await < 3 {
+            pause().await;
+        }
+    };
+    while_it_straggles(&slow, other_is_back).await;
+    assert_eq!((owners().await[kept].as_str(), slow.metric(OWNED)), ("b", Some(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
