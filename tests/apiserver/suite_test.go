@@ -3,8 +3,8 @@
 // The suite starts its etcd in one package, etcd3/testserver. The test here takes the release that go.mod names out of
 // Go's module cache, puts the folder testserver of this module in the place of that package, and runs the suite as it
 // is otherwise, but for the places where it gives a busy machine too little time (see patient). Every test of it that
-// passes on etcd has to pass: a skip counts as a failure, and so does a run in which the tests that the suite is about
-// are missing.
+// passes on etcd has to pass: a skip counts as a failure (but see notForEtcd), and so does a run in which the tests that
+// the suite is about are missing.
 //
 // ORLOP_BIN holds the path of the binary. The copy is made in <target>/apiserver-suite, where <target> is
 // ORLOP_TARGET_DIR when that is set and the repository's own target folder otherwise.
@@ -13,6 +13,7 @@ package apiserver
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 )
@@ -43,6 +44,13 @@ var landmarks = []string{
 	"TestCompact",
 }
 
+// notForEtcd are the cases for which the table of RunTestWatchResync expects nothing of etcd: it skips them whatever the server.
+var notForEtcd = []string{
+	"TestWatch/WatchResync/compact=0/allowWatchBookmarks=true,_sendInitialEvents=true,_RV=beforeResync",
+	"TestWatch/WatchResync/compact=0/allowWatchBookmarks=false,_sendInitialEvents=true,_RV=beforeResync",
+	"TestWatch/WatchResync/compact=0/indexed_field_selector,_allowWatchBookmarks=true,_sendInitialEvents=true,_RV=beforeResync",
+}
+
 // TestStorageSuite runs the whole suite and fails with the output of every test that failed.
 func TestStorageSuite(t *testing.T) {
 	check(t, suitePackages, map[string]string{binaryVariable: program(t, binaryVariable)})
@@ -66,7 +74,9 @@ func check(t *testing.T, packages string, environment map[string]string) {
 	run := runSuite(t, copied, packages, environment)
 	t.Logf("%d tests passed, %d failed, %d were skipped, in %v", run.passed, len(run.failed), len(run.skipped), run.took)
 	for _, name := range run.skipped {
-		t.Errorf("%s was skipped: no test of the suite is skipped on etcd", name)
+		if !slices.Contains(notForEtcd, name) {
+			t.Errorf("%s was skipped, which it is not on etcd", name)
+		}
 	}
 	for _, name := range landmarks {
 		if !run.ran[name] {

@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::context::{Context, output, run as run_command};
 
 /// The oldest Go that builds the modules under `tests`.
-const GO_MIN: (u32, u32) = (1, 26);
+const GO_MIN: (u32, u32) = (1, 27);
 
 /// Checks every tool and reports all that are missing at once.
 pub(crate) fn run(context: &Context) -> Result<(), String> {
@@ -77,7 +77,7 @@ fn go_is_recent(version: &Result<String, String>) -> Result<(), String> {
     }
 }
 
-/// Reads `go version go1.26.8 linux/amd64`, also of a release candidate such as `go1.27rc1`.
+/// Reads `go version go1.27.5 linux/amd64`, also of a release candidate such as `go1.28rc1`.
 fn parse_go_version(text: &str) -> Option<(u32, u32)> {
     let version = text.split_whitespace().nth(2)?.strip_prefix("go")?;
     let (major, rest) = version.split_once('.')?;
@@ -100,17 +100,17 @@ mod tests {
 
     #[test]
     fn go_is_old_enough_or_said_to_be_too_old() {
-        check("go version go1.26.8 linux/amd64\n", Ok(()));
-        check("go version go1.26 darwin/arm64", Ok(()));
-        check("go version go1.27rc1 linux/amd64", Ok(()));
+        check("go version go1.27.5 linux/amd64\n", Ok(()));
+        check("go version go1.27 darwin/arm64", Ok(()));
+        check("go version go1.28rc1 linux/amd64", Ok(()));
         check("go version go2.0.1 linux/amd64", Ok(()));
-        check("go version go1.25.4 linux/amd64", Err("found Go 1.25"));
+        check("go version go1.26.8 linux/amd64", Err("found Go 1.26"));
         check("something else", Err("answers"));
     }
 
     #[test]
     fn a_missing_go_is_named_with_the_way_to_get_it() {
         let message = go_is_recent(&Err("not found".to_owned())).expect_err("go is missing");
-        assert!(message.contains("Go 1.26") && message.contains("https://go.dev/dl"), "{message}");
+        assert!(message.contains("Go 1.27") && message.contains("https://go.dev/dl"), "{message}");
     }
 }

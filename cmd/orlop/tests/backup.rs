@@ -272,7 +272,7 @@ async fn leases_that_are_granted_while_a_backup_begins_are_in_it() {
     for client in 0..8 {
         let channel = channel.clone();
         clients.spawn(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 let lease = grant(&channel).await;
                 put(&channel, &format!("/registry/{client}/{number}"), b"x", lease).await;
             }

@@ -32,8 +32,6 @@ pub use planted::{PlantedBug, is_planted};
 pub use random::{Random, SeededRandom, SystemRandom};
 pub use room::{fit, fit_if_sparse, make_room};
 pub use tally::{Counted, Tally};
-pub use tasks::{
-    BeginOnDrop, Cancelled, Failure, Shutdown, Spawn, Supervisor, TaskKind, TaskOutcome, panic_reason,
-};
+pub use tasks::{BeginOnDrop, Cancelled, Failure, Shutdown, Spawn, Supervisor, TaskKind, TaskOutcome};
 pub use trace::{TRACE, step, traced};
 pub use window::{Turn, Window};

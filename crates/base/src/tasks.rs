@@ -179,8 +179,7 @@ impl Supervisor {
         // What a task that panicked has left half done is its own: others learn of it from its failure.
         let work = AssertUnwindSafe(work).catch_unwind();
         let task = self.tracker.spawn(async move {
-            let ended =
-                work.await.unwrap_or_else(|panic| Err(format!("{PANICKED}: {}", panic_reason(&*panic))));
+            let ended = work.await.unwrap_or_else(|panic| Err(format!("{PANICKED}: {}", said(&*panic))));
             if let Err(reason) = ended {
                 supervisor.ended(name, kind, reason);
             }
@@ -239,7 +238,7 @@ impl Supervisor {
 }
 
 /// What a panic gave as its reason.
-pub fn panic_reason(panic: &(dyn Any + Send)) -> &str {
+fn said(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("it gave no reason")
 }

@@ -141,7 +141,7 @@ async fn main() {
         );
     }
     println!("{:?}", engine.stats());
-    for prefix in [b'i', b'o'] {
+    for prefix in *b"io" {
         let (count, took) = scan(&engine, prefix).await;
         println!(
             "scan of {count} records '{}': {:.2} µs each",

@@ -278,7 +278,7 @@ pub(crate) fn deletion_value(first: u32, last: u32) -> [u8; DELETION_VALUE_LEN] 
 
 /// The segments listed in the body of a manifest or a retirement.
 pub(crate) fn listed_segments(body: &[u8]) -> Vec<u32> {
-    body.chunks_exact(4).map(|bytes| u32_at(bytes, 0)).collect()
+    body.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
 }
 
 /// The number at `at`, where the caller knows there to be one.

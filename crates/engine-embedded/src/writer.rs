@@ -262,13 +262,19 @@ impl Writer {
 
     /// Forgets versions that no snapshot needs, a bounded number at a time so that no batch waits for it.
     fn forget(&self) {
+        // Mostly there are none, and then no reader has to be waited for.
+        if !self.shared.state.read().can_forget() {
+            return;
+        }
+        let mut state = self.shared.state.write();
         for _ in 0..FORGET_STEPS_MAX {
-            // Mostly there are none, and then no reader has to be waited for.
-            if !self.shared.state.read().can_forget() {
+            state.forget(FORGET_STEP);
+            if !state.can_forget() {
                 return;
             }
-            self.shared.state.write().forget(FORGET_STEP);
+            bump(&mut state);
         }
+        drop(state);
         let _ = self.shared.queue.push(Request::Forget);
     }
 
@@ -323,7 +329,7 @@ impl Pending {
     }
 }
 
-/// Lets those who wait for the lock have it for a moment.
+/// Lets those who wait for the lock have it for a moment. To let go and take it again would not: the lock is not fair.
 fn bump(state: &mut RwLockWriteGuard<'_, State>) {
     lock_api::RwLockWriteGuard::bump(state);
 }

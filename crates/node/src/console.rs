@@ -23,8 +23,13 @@ pub fn print(text: &str) -> ExitCode {
 }
 
 /// Says what a command has done. It has done it, whether anybody reads that or not.
-pub(crate) fn report(text: &str) -> ExitCode {
+pub(crate) fn tell(text: &str) {
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
+}
+
+/// [`tell`]s, as the end of a command that has succeeded.
+pub(crate) fn report(text: &str) -> ExitCode {
+    tell(text);
     ExitCode::SUCCESS
 }
 

@@ -206,6 +206,7 @@ mod tests {
     use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
     use tokio::net::TcpStream;
     use tokio_rustls::TlsConnector;
+    use tokio_rustls::rustls::crypto::aws_lc_rs;
     use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
     use super::*;
@@ -293,7 +294,9 @@ mod tests {
         app.start().drain().await.unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(own.cert.der().clone()).unwrap();
-        let client = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let client = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
+        let client = client.with_safe_default_protocol_versions().unwrap();
+        let client = client.with_root_certificates(roots).with_no_client_auth();
         let probe = async {
             let stream = TcpStream::connect(address).await.unwrap();
             let probe = TlsConnector::from(Arc::new(client)).connect(address.ip().into(), stream).await;

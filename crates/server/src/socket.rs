@@ -142,7 +142,7 @@ mod tests {
 
     /// The first message of a TLS client that offers these protocols.
     fn hello(protocols: &[&[u8]]) -> Vec<u8> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider);
         let config = config.with_safe_default_protocol_versions().unwrap();
         let mut config = config.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();

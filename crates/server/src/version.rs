@@ -4,7 +4,7 @@
 //! wants 3.5.24, and one from 3.7 on is expected to stream ranges. None of them is Orlop's own version.
 
 /// The etcd release whose behaviour the API has.
-pub(crate) const SERVER: &str = "3.7.3";
+pub(crate) const SERVER: &str = "3.7.5";
 /// The version of the cluster: the release without its patch level.
 pub(crate) const CLUSTER: &str = "3.7.0";
 /// The same, as etcd's metrics have it.

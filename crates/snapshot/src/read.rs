@@ -3,12 +3,12 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use bbolt::{Entries, Reader};
 use bytes::{Buf, Bytes};
 use model::{Key, KeyMeta, LeaseId, Revision};
 use prost::Message;
 use proto::mvccpb::KeyValue;
-use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use thiserror::Error;
 
 use crate::log;

@@ -1,9 +1,9 @@
+use aws_lc_rs::digest::{Context, SHA256};
 use bbolt::{EntryError, Planner};
 use bytes::Bytes;
 use model::{LeaseId, Revision};
 use prost::Message;
 use proto::mvccpb::KeyValue;
-use ring::digest::{Context, SHA256};
 use thiserror::Error;
 
 use crate::catalogue::{Catalogue, Listed};

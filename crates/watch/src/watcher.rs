@@ -83,8 +83,8 @@ impl Inbox {
         }
         // A revision is read whole or not at all: what was handed of this one goes back too.
         let revision = event.change.revision;
-        while self.events.back().is_some_and(|last| last.change.revision == revision) {
-            self.bytes -= self.events.pop_back().map_or(0, |last| last.key_value.len());
+        while let Some(last) = self.events.pop_back_if(|last| last.change.revision == revision) {
+            self.bytes -= last.key_value.len();
         }
         self.lagging = Some(revision);
         true

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"testing"
 	"time"
 )
 
@@ -33,7 +32,7 @@ const (
 
 // freePort returns a loopback port that no other test gets, in this process or in another: ports come in pairs, and the
 // odd one above the returned one stays bound until the test ends as the proof that the pair is taken.
-func freePort(t testing.TB) int {
+func freePort(t T) int {
 	t.Helper()
 	for range portAttempts {
 		port := portFirst + 2*rand.IntN((portLast-portFirst)/2)
@@ -62,7 +61,7 @@ type server struct {
 }
 
 // startServer returns when the process serves, and stops it when the test ends.
-func startServer(t testing.TB, binary string, args []string, endpoint url.URL, logPath string) {
+func startServer(t T, binary string, args []string, endpoint url.URL, logPath string) {
 	t.Helper()
 	log, err := os.Create(logPath)
 	if err != nil {
@@ -109,7 +108,7 @@ func (s *server) awaitReady(endpoint url.URL) error {
 }
 
 // stop fails the test when the server had ended before or does not end as it should.
-func (s *server) stop(t testing.TB) {
+func (s *server) stop(t T) {
 	if s.hasExited() {
 		t.Errorf("the server ended during the test: %s", s.cmd.ProcessState)
 	} else {

@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -28,9 +27,19 @@ const (
 	dialTimeout    = 10 * time.Second
 )
 
-// NewTestConfig returns the configuration of a server on a free loopback port with a directory of its own. Tests change
+// T is what a test lends to its server.
+type T interface {
+	zaptest.TestingT
+	Cleanup(func())
+	Fatal(args ...any)
+	Fatalf(format string, args ...any)
+	Helper()
+	TempDir() string
+}
+
+// newTestConfig returns the configuration of a server on a free loopback port with a directory of its own. Tests change
 // fields of it; RunEtcd honours the ones that the suite changes and Orlop has.
-func NewTestConfig(t testing.TB) *embed.Config {
+func newTestConfig(t T) *embed.Config {
 	t.Helper()
 	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(freePort(t)))
 	cfg := embed.NewConfig()
@@ -40,12 +49,13 @@ func NewTestConfig(t testing.TB) *embed.Config {
 	return cfg
 }
 
-// RunEtcd starts Orlop with the configuration (or NewTestConfig(t) if nil) and returns a client that is connected to
+// RunEtcd starts Orlop with the configuration that the tweaks have changed, and returns a client that is connected to
 // it. The server is stopped when the test ends.
-func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
+func RunEtcd(t T, tweaks ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
-	if cfg == nil {
-		cfg = NewTestConfig(t)
+	cfg := newTestConfig(t)
+	for _, tweak := range tweaks {
+		tweak(cfg)
 	}
 	if !cfg.ClientTLSInfo.Empty() {
 		t.Fatal("the test wants a server with TLS, which Orlop does not offer")
@@ -73,7 +83,7 @@ func arguments(cfg *embed.Config) []string {
 }
 
 // connect wraps the client as the suite expects it: the recorders are what its tests count requests with.
-func connect(t testing.TB, endpoint url.URL) *kubernetes.Client {
+func connect(t T, endpoint url.URL) *kubernetes.Client {
 	t.Helper()
 	client, err := kubernetes.New(clientv3.Config{
 		Endpoints:   []string{endpoint.String()},
@@ -91,7 +101,7 @@ func connect(t testing.TB, endpoint url.URL) *kubernetes.Client {
 	return client
 }
 
-func binary(t testing.TB) string {
+func binary(t T) string {
 	t.Helper()
 	path := os.Getenv(binaryVariable)
 	if !filepath.IsAbs(path) {

@@ -22,6 +22,8 @@ type authority struct {
 	key  *ecdsa.PrivateKey
 	cert *x509.Certificate
 	last int64
+	// curve is that of the keys of the certificates that it signs.
+	curve elliptic.Curve
 }
 
 // identity is a certificate and its key.
@@ -33,7 +35,7 @@ type identity struct {
 
 func newAuthority(t *testing.T, name string) *authority {
 	t.Helper()
-	key := newKey(t)
+	key := newKey(t, elliptic.P256())
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(1),
 		Subject:               pkix.Name{CommonName: name},
@@ -51,7 +53,7 @@ func newAuthority(t *testing.T, name string) *authority {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &authority{t: t, key: key, cert: cert, last: 1}
+	return &authority{t: t, key: key, cert: cert, last: 1, curve: elliptic.P256()}
 }
 
 // server returns a certificate for servers on loopback. etcd shows it to itself too.
@@ -91,7 +93,7 @@ func (a *authority) sign(template *x509.Certificate) identity {
 	if template.NotAfter.IsZero() {
 		template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
 	}
-	key := newKey(a.t)
+	key := newKey(a.t, a.curve)
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), a.key)
 	if err != nil {
 		a.t.Fatal(err)
@@ -146,9 +148,9 @@ func (a *authority) trust(shown ...identity) *tls.Config {
 	return config
 }
 
-func newKey(t *testing.T) *ecdsa.PrivateKey {
+func newKey(t *testing.T, curve elliptic.Curve) *ecdsa.PrivateKey {
 	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	key, err := ecdsa.GenerateKey(curve, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package security
 import (
 	"bytes"
 	"context"
+	"crypto/elliptic"
 	"crypto/tls"
 	"io"
 	"net"
@@ -174,6 +175,45 @@ func TestTheVersionAndTheCipherSuitesCanBeChosen(t *testing.T) {
 			t.Error("expected TLS 1.3 and nothing else")
 		}
 	})
+}
+
+// Go's clients offer it by themselves. What is recorded of such a connection cannot be read by a later quantum computer.
+func TestTheKeyExchangeIsPostQuantumWhereTheClientOffersIt(t *testing.T) {
+	s := newScene(t)
+	good := s.client("good")
+	s.each(t, good, nil, func(t *testing.T, store *harness.Store) {
+		for want, offered := range map[tls.CurveID][]tls.CurveID{tls.X25519MLKEM768: nil, tls.CurveP256: {tls.CurveP256}} {
+			config := s.trust(good)
+			config.CurvePreferences = offered
+			connection, err := tls.Dial("tcp", store.Addr(), config)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := connection.ConnectionState().CurveID; got != want {
+				t.Errorf("agreed on %v, expected %v", got, want)
+			}
+			connection.Close()
+		}
+	})
+}
+
+// etcd's --auto-tls makes keys of P-521.
+func TestServersAndClientsMayHaveKeysOfEachCurve(t *testing.T) {
+	for _, curve := range []elliptic.Curve{elliptic.P384(), elliptic.P521()} {
+		t.Run(curve.Params().Name, func(t *testing.T) {
+			s := newScene(t)
+			s.curve = curve
+			s.putIdentity("server", s.server())
+			good := s.client("good")
+			s.each(t, good, nil, func(t *testing.T, store *harness.Store) {
+				for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+					if !letsIn(t, store, upTo(version, s.trust(good))) {
+						t.Errorf("not let in with %s", tls.VersionName(version))
+					}
+				}
+			})
+		})
+	}
 }
 
 func TestEtcdctlWithCertificates(t *testing.T) {

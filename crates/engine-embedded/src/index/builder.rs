@@ -85,7 +85,7 @@ impl Rows {
         if leaf.weight() > BUILT_WEIGHT
             && let Some((low, upper)) = leaf.split(leaf.len().saturating_sub(2)..leaf.len())
         {
-            self.leaves.push_back((Low::from_slice(&low), upper));
+            self.leaves.push_back((Low::from(&low[..]), upper));
         }
     }
 

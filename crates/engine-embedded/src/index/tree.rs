@@ -15,7 +15,7 @@ const SMALL_WEIGHT: usize = LEAF_BYTES_MAX / 4;
 const JOINED_WEIGHT: usize = LEAF_BYTES_MAX * 3 / 4;
 
 /// The lowest key that a leaf may hold. As a rule it lies in the map itself, so that a search follows no pointers to keys.
-pub(super) type Low = SmallVec<[u8; 64]>;
+pub(super) type Low = SmallVec<u8, 64>;
 
 /// Keys and their payloads. A key without a payload is not there.
 pub(super) struct Tree {
@@ -76,7 +76,7 @@ impl Tree {
         if leaf.weight() > LEAF_BYTES_MAX
             && let Some((low, upper)) = leaf.split(among)
         {
-            self.leaves.insert(Low::from_slice(&low), upper);
+            self.leaves.insert(Low::from(&low[..]), upper);
         }
         answer
     }

@@ -9,12 +9,11 @@ const MARKER: u8 = 0xff;
 /// `key` as TiKV writes it.
 pub(crate) fn encode_key(key: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::with_capacity((key.len() / GROUP + 1) * (GROUP + 1));
-    let mut groups = key.chunks_exact(GROUP);
-    for group in groups.by_ref() {
+    let (groups, rest) = key.as_chunks::<GROUP>();
+    for group in groups {
         encoded.put_slice(group);
         encoded.put_u8(MARKER);
     }
-    let rest = groups.remainder();
     let padding = GROUP - rest.len();
     encoded.put_slice(rest);
     encoded.put_bytes(0, padding);

@@ -109,7 +109,7 @@ impl InTrouble {
 
 async fn make_trouble(cluster: Arc<Cluster>, met: Arc<AtomicUsize>) {
     let mut injected = 0;
-    for step in 0_usize.. {
+    for step in 0..usize::MAX {
         if step.is_multiple_of(4) {
             let unmet: usize = cluster.admin("/unmet").await.parse().unwrap();
             met.fetch_add(std::mem::take(&mut injected) - unmet, Ordering::Relaxed);

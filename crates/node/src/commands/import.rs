@@ -89,7 +89,7 @@ pub(super) async fn run(arguments: &ImportArguments) -> Result<(), ImportCommand
             format!("{said}\n")
         }
     };
-    console::report(&said);
+    console::tell(&said);
     Ok(())
 }
 

@@ -283,9 +283,9 @@ impl MigrateArguments {
     /// Prints at once, as somebody may wait for it.
     fn say(&self, said: &Said) {
         match self.output {
-            OutputFormat::Text => console::report(&said.text),
-            OutputFormat::Json => console::report(&format!("{}\n", said.json)),
-        };
+            OutputFormat::Text => console::tell(&said.text),
+            OutputFormat::Json => console::tell(&format!("{}\n", said.json)),
+        }
         let _ = std::io::stdout().flush();
     }
 }

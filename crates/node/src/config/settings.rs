@@ -165,7 +165,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         detail: "The server's own certificate first, then those between it and the root. This file, `--key-file`, \
                  `--trusted-ca-file` and `--client-crl-file` are read again within a second of a change, for new \
                  connections; files that cannot be used change nothing and are warned of. RSA keys from 2048 bits, \
-                 ECDSA with P-256 or P-384, Ed25519.",
+                 ECDSA with P-256, P-384 or P-521, Ed25519.",
         set: |config, value| values::file(value).map(|file| config.client_tls.cert_file = file),
     },
     Setting {

@@ -18,7 +18,7 @@ pub fn take_panics() {
         }
         let backtrace = Backtrace::capture();
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| display(backtrace));
-        let (at, said) = (panic.location().map(display), base::panic_reason(panic.payload()));
+        let (at, said) = (panic.location().map(display), panic.payload_as_str());
         error!(thread = thread::current().name(), at, said, backtrace, "a thread has panicked");
         // The process may end at once.
         flush();

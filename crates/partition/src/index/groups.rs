@@ -24,7 +24,7 @@ impl Groups {
     /// Blocks have come or gone at this place, so that those behind it are in other groups.
     pub(super) fn remake_from(&mut self, at: usize, blocks: &[Block]) {
         self.0.truncate(at / BLOCKS);
-        self.0.extend(blocks.chunks_exact(BLOCKS).skip(self.0.len()).map(|blocks| Group {
+        self.0.extend(blocks.as_chunks::<BLOCKS>().0.iter().skip(self.0.len()).map(|blocks| Group {
             live: blocks.iter().map(Block::live).sum(),
             newest: blocks.iter().map(Block::newest).max().unwrap_or_default(),
         }));

@@ -75,9 +75,7 @@ impl Trail {
 
     /// Forgets the slots through this one.
     pub(crate) fn trimmed(&mut self, through: Slot) {
-        while self.slots.front().is_some_and(|(slot, _)| *slot <= through) {
-            self.slots.pop_front();
-        }
+        while self.slots.pop_front_if(|(slot, _)| *slot <= through).is_some() {}
     }
 }
 

@@ -232,7 +232,7 @@ impl Call {
         // Meanwhile more may be made.
         let took = self
             .answer_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(bytes)));
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(bytes)));
         let taken = took.unwrap_or_else(|left| left).min(bytes);
         self.caller.client().bytes.fetch_sub(taken, Ordering::Relaxed);
     }

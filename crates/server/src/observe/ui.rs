@@ -1,12 +1,12 @@
 //! `/ui`: a page that shows the state, and asks for it again and again.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::Full;
-use ring::digest::{SHA256, digest};
 use tonic::body::Body;
 
 const PAGE: &str = include_str!("ui/page.html");

@@ -63,7 +63,7 @@ fn client_verifier(
 }
 
 fn provider(settings: &TlsSettings) -> CryptoProvider {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     let chosen: Vec<_> = settings.cipher_suites.iter().map(|suite| suite.supported().suite()).collect();
     if !chosen.is_empty() {
         provider.cipher_suites.retain(|suite| {

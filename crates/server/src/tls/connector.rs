@@ -102,7 +102,7 @@ impl Current {
     }
 
     fn read(&self) -> Result<ClientConfig, TlsError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots_of(&self.trusted_ca_file, certificates(&self.trusted_ca_file)?)?)

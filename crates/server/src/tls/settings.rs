@@ -1,6 +1,6 @@
 use std::path::PathBuf;
 
-use rustls::crypto::ring::ALL_CIPHER_SUITES;
+use rustls::crypto::aws_lc_rs::ALL_CIPHER_SUITES;
 use rustls::pki_types::ServerName;
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 

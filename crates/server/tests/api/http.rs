@@ -30,7 +30,7 @@ async fn the_version_is_the_one_that_kubeadm_wants() {
     let (status, headers, body) = server.http("GET", "/version", "").await;
     assert_eq!(status, OK);
     assert!(headers.contains("application/json"), "{headers}");
-    assert_eq!(body, r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
+    assert_eq!(body, r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
     server.stop().await;
 }
 
@@ -81,7 +81,7 @@ async fn metrics_have_etcds_names() {
         "etcd_server_proposals_pending 0",
         "etcd_server_proposals_failed_total 0",
         "etcd_server_quota_backend_bytes 9223372036854775807",
-        "etcd_server_version{server_version=\"3.7.3\"} 1",
+        "etcd_server_version{server_version=\"3.7.5\"} 1",
         "etcd_mvcc_put_total 1",
         "etcd_mvcc_delete_total 0",
         "etcd_mvcc_txn_total 0",

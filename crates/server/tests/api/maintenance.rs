@@ -22,7 +22,7 @@ async fn the_status_tells_what_kubernetes_and_operators_decide_by() {
     let server = TestServer::start().await;
     server.put("a", "1").await;
     let status = server.maintenance().status(StatusRequest {}).await.unwrap().into_inner();
-    assert_eq!((status.version.as_str(), status.storage_version.as_str()), ("3.7.3", "3.7.0"));
+    assert_eq!((status.version.as_str(), status.storage_version.as_str()), ("3.7.5", "3.7.0"));
     assert_eq!((status.leader, status.is_learner, status.errors.len()), (1, false, 0));
     assert_eq!((status.raft_index, status.raft_applied_index), (2, 2));
     assert_eq!(status.raft_term, status.header.unwrap().raft_term);

@@ -136,7 +136,8 @@ async fn the_page_is_one_file_whose_policy_lets_nothing_else_run() {
     assert!(policy.starts_with("default-src 'none';") && !policy.contains("unsafe"), "{policy}");
     for (what, begin, end) in [("style-src", "<style>", "</style>"), ("script-src", "<script>", "</script>")]
     {
-        let hash = ring::digest::digest(&ring::digest::SHA256, between(&page, begin, end).as_bytes());
+        let hash =
+            aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, between(&page, begin, end).as_bytes());
         let allowed = format!("{what} 'sha256-{}';", STANDARD.encode(hash));
         assert!(policy.contains(&allowed), "{allowed} is not in {policy}");
     }

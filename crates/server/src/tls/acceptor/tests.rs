@@ -84,7 +84,7 @@ impl Client {
         &self,
         stream: DuplexStream,
     ) -> io::Result<tokio_rustls::client::TlsStream<DuplexStream>> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&self.versions)
             .unwrap()
