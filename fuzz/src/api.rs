@@ -3,6 +3,7 @@
 //! An input is a list of calls, each a byte for the method, two for the length of its body, and the body. If the first
 //! byte is odd, the body is one message, and its prefix is made here. Time stands still.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ pub fn check(input: &[u8]) {
             let method = METHODS[usize::from(*method) % METHODS.len()];
             if method == GET {
                 let status = get(&server, body).await;
-                assert!(matches!(status, None | Some(200 | 404 | 405 | 503)), "{status:?}");
+                assert_matches!(status, None | Some(200 | 404 | 405 | 503));
                 continue;
             }
             let body = if framed % 2 == 1 { message(body) } else { Bytes::copy_from_slice(body) };

@@ -108,7 +108,7 @@ pub(crate) fn is_ci() -> bool {
 pub(crate) const ELAPSED: &str = "XTASK_ELAPSED";
 
 /// From then on searches are short.
-const LATE_AFTER: Duration = Duration::from_secs(35 * 60);
+const LATE_AFTER: Duration = Duration::from_mins(35);
 
 /// For how long the checks have run when a step of them begins.
 pub(crate) fn elapsed() -> Duration {

@@ -14,10 +14,10 @@ use crate::steps::{BUILDS, CHECKS, SUITES, Step};
 
 /// No step takes half as long, also with nothing built before and on a slow machine. Who waits for the checks should be
 /// told which step hangs, and not only that time is up.
-const STEP_TIME_MAX: Duration = Duration::from_secs(60 * 60);
+const STEP_TIME_MAX: Duration = Duration::from_hours(1);
 
 /// All steps together, in CI: whoever ended them from outside some minutes later would not be told which one hangs.
-const CI_TIME_MAX: Duration = Duration::from_secs(87 * 60);
+const CI_TIME_MAX: Duration = Duration::from_mins(87);
 
 enum Outcome {
     Passed(Duration),

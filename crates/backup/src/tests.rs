@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used, reason = "a test whose equipment breaks has failed")]
 
+use std::assert_matches;
 use std::io::Cursor;
 
 use proptest::prelude::*;
@@ -71,7 +72,7 @@ fn a_file_that_is_cut_off_anywhere_is_no_backup() {
         let error = read(&file[..len]).unwrap_err();
         assert!(matches!(error, ReadError::CutOff { .. } | ReadError::Stranger(_)), "{len}: {error}");
     }
-    assert!(matches!(read(&[&file[..], b"x"].concat()), Err(ReadError::Damaged { .. })));
+    assert_matches!(read(&[&file[..], b"x"].concat()), Err(ReadError::Damaged { .. }));
 }
 
 #[test]
@@ -168,7 +169,7 @@ fn a_full_backup_is_read_by_programs_that_know_no_incremental_ones_and_they_refu
     // A head that its version does not know is damage: who reads no further would take it for something else.
     let mut relabelled = written(&[], &[]);
     relabelled[8] = 2;
-    assert!(matches!(read(&relabelled), Err(ReadError::Damaged { .. })));
+    assert_matches!(read(&relabelled), Err(ReadError::Damaged { .. }));
     let whole = String::from_utf8(serde_json::to_vec(&HEAD).unwrap()).unwrap();
     assert_eq!(whole, r#"{"cluster_id":7,"revision":1000,"keys":3}"#);
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
@@ -105,7 +106,7 @@ fn a_value_longer_than_a_page_overflows_into_the_next_ones() {
 #[test]
 fn what_does_not_come_in_order_or_was_not_planned_is_refused() {
     let mut planner = Planner::new();
-    assert!(matches!(planner.entry(b"a", 1), Err(EntryError::NotPlanned(_))));
+    assert_matches!(planner.entry(b"a", 1), Err(EntryError::NotPlanned(_)));
     planner.bucket(b"b").unwrap();
     planner.entry(b"b", 1).unwrap();
     assert_eq!(planner.entry(b"b", 1), Err(EntryError::Order("b".to_owned())));
@@ -115,7 +116,7 @@ fn what_does_not_come_in_order_or_was_not_planned_is_refused() {
 
     let mut writer = Writer::new(planned(&Buckets::from([(b"b".to_vec(), numbered(300, 30))])));
     writer.bucket(b"b").unwrap();
-    assert!(matches!(writer.finish(), Err(EntryError::NotPlanned(_))));
+    assert_matches!(writer.finish(), Err(EntryError::NotPlanned(_)));
 }
 
 #[test]
@@ -131,7 +132,7 @@ fn a_file_that_is_cut_off_or_is_something_else_is_named_as_that() {
         );
     }
     for no_file in [&b""[..], b"hello", &[0; 10_000]] {
-        assert!(matches!(open(no_file), ReadError::NotBbolt));
+        assert_matches!(open(no_file), ReadError::NotBbolt);
     }
 }
 

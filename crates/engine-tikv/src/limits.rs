@@ -168,7 +168,7 @@ pub(crate) const READ_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// PD is told so no more often for one snapshot: it is a write there.
 pub(crate) const HOLD_AGAIN_AFTER: Duration = Duration::from_secs(15);
 /// And not at all for one that is older, as the whole cluster gives no space back meanwhile: `tidb_gc_max_wait_time` of TiDB.
-pub(crate) const HELD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const HELD_AGE_MAX: Duration = Duration::from_hours(24);
 
 /// So many reads go on whose callers have given up: one is enough to find out that a store is silent.
 pub(crate) const GIVEN_UP_READS_MAX: usize = 1;

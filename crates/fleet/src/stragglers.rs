@@ -23,7 +23,7 @@ const LEADER_BORNE_TIME_MAX: Duration = Duration::from_secs(20);
 /// too much for a server.
 const WELL_TIME_MIN: Duration = Duration::from_secs(600);
 /// And for so long once it was as slow itself: else each peak of the load would cost a leader.
-const WELL_AGAIN_TIME_MIN: Duration = Duration::from_secs(6 * 3600);
+const WELL_AGAIN_TIME_MIN: Duration = Duration::from_hours(6);
 /// For so long a server that has gone is expected back, as from a restart; and a straggler stays one that cannot be compared.
 const UNKNOWN_TIME_MAX: Duration = Duration::from_secs(300);
 

@@ -57,6 +57,8 @@ impl Running {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use base::{Shutdown, TaskKind};
     use engine::{MemoryEngine, ReadError};
@@ -85,7 +87,7 @@ mod tests {
             used.snapshot().await.map(drop)
         });
         running.drain().await.unwrap();
-        assert!(matches!(engine.snapshot().await.err(), Some(ReadError::Closed(_))));
+        assert_matches!(engine.snapshot().await.err(), Some(ReadError::Closed(_)));
     }
 
     #[tokio::test(start_paused = true)]

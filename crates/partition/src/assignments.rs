@@ -335,6 +335,7 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use engine::MemoryEngine;
@@ -386,7 +387,7 @@ mod tests {
             says.send(FromOwner::Owns(tenure)).unwrap();
             engine.set(200);
             says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), crate::Proof::Grant)).unwrap();
-            assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Err(_)))));
+            assert_matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Err(_))));
         };
         tokio::join!(assignments.serve(member, from_member, to_member), script);
         assert_eq!((assignments.fetched(0), assignments.failures(member)), (1, 0));

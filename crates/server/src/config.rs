@@ -88,7 +88,7 @@ impl Default for Config {
             max_txn_ops: crate::convert::from_proto::TXN_OPS_MAX_DEFAULT,
             quota_backend_bytes: 0,
             watch_progress_notify_interval: Duration::from_secs(600),
-            keepalive_interval: Duration::from_secs(2 * 60 * 60),
+            keepalive_interval: Duration::from_hours(2),
             keepalive_timeout: Duration::from_secs(20),
             peer_keepalive: (Duration::from_secs(1), Duration::from_secs(1)),
             request_timeout: Duration::from_secs(7),

@@ -14,7 +14,7 @@ use crate::world::World;
 /// How far a wrong clock goes while another one goes a hundred.
 const PACES: [u32; 4] = [20, 95, 105, 500];
 /// How far a wrong clock is off at most when the run begins.
-const OFFSET_MAX: Duration = Duration::from_secs(100 * 24 * 3_600);
+const OFFSET_MAX: Duration = Duration::from_hours(100 * 24);
 
 /// What all processes of a machine go by, one after the other. Cheap to clone; clones are the same clock.
 #[derive(Clone)]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::os::unix::fs::MetadataExt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -120,7 +121,7 @@ async fn a_second_open_is_refused_and_says_who_has_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let engine = EmbeddedEngine::open(config(&dir)).unwrap();
     let error = EmbeddedEngine::open(config(&dir)).err().unwrap();
-    assert!(matches!(error, OpenError::Locked { .. }));
+    assert_matches!(error, OpenError::Locked { .. });
     assert_eq!(
         error.to_string(),
         format!(
@@ -161,7 +162,7 @@ async fn a_closed_engine_says_so() {
     assert_eq!(snapshot.get(b"key").await, Err(ReadError::Closed("it was closed".into())));
     assert_eq!(engine.snapshot().await.err(), Some(ReadError::Closed("it was closed".into())));
     assert_eq!(engine.commit(put("key", "")).await, Err(CommitError::Closed("it was closed".into())));
-    assert!(matches!(engine.reclaim().await, Err(ReadError::Closed(_))));
+    assert_matches!(engine.reclaim().await, Err(ReadError::Closed(_)));
 }
 
 #[tokio::test]

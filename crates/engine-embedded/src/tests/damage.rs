@@ -1,5 +1,6 @@
 //! Damage to files: found and named, never skipped.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -253,7 +254,7 @@ async fn a_record_that_was_damaged_before_its_frame_got_a_checksum_is_not_copied
     let error = engine.reclaim().await.unwrap_err();
     assert!(matches!(&error, ReadError::Corrupt(text) if text.contains(name)), "{error}");
     let read = engine.snapshot().await.unwrap().get(b"key 13").await;
-    assert!(matches!(&read, Err(ReadError::Corrupt(_))), "{read:?}");
+    assert_matches!(&read, Err(ReadError::Corrupt(_)));
 }
 
 /// Damages the value of a key, and makes the checksums of its frame right.

@@ -1,5 +1,6 @@
 //! Disks that are full or fail.
 
+use std::assert_matches;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ async fn on_a_full_disk_writes_are_refused_while_reads_and_deletions_go_on_and_m
     engine.close().await;
     drop(engine);
     let engine = open(&fs).unwrap();
-    assert!(matches!(engine.commit(put("more", vec![7; 1000])).await, Err(CommitError::NoSpace(_))));
+    assert_matches!(engine.commit(put("more", vec![7; 1000])).await, Err(CommitError::NoSpace(_)));
     for number in 0..count * 3 / 4 {
         // Refused for a moment where the reserve is used up before upkeep has given anything back.
         while let Err(refused) = engine.commit(delete(&format!("key {number:05}"))).await {
@@ -391,8 +392,8 @@ async fn a_failed_fsync_closes_the_engine_and_leaves_the_batch_undetermined() {
         "the engine is closed: it closed itself after a failure: could not fsync data/0000000001.seg: input/output \
          error; restart the process"
     );
-    assert!(matches!(snapshot.get(b"before").await, Err(ReadError::Closed(_))));
-    assert!(matches!(engine.snapshot().await.err(), Some(ReadError::Closed(_))));
+    assert_matches!(snapshot.get(b"before").await, Err(ReadError::Closed(_)));
+    assert_matches!(engine.snapshot().await.err(), Some(ReadError::Closed(_)));
     drop(engine);
     let engine = open(&fs).unwrap();
     let found = dump(&engine).await.len();
@@ -427,7 +428,7 @@ async fn a_write_that_cannot_be_taken_back_closes_the_engine() {
     fs.faults(|faults| (faults.write, faults.set_len) = (Some((10, io::ErrorKind::Other)), true));
     let error = engine.commit(put("during", "2")).await.unwrap_err();
     assert!(matches!(error, CommitError::Undetermined(_)), "{error}");
-    assert!(matches!(engine.commit(put("after", "3")).await, Err(CommitError::Closed(_))));
+    assert_matches!(engine.commit(put("after", "3")).await, Err(CommitError::Closed(_)));
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Looking at a directory without changing it.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::SystemTime;
@@ -85,7 +86,7 @@ async fn a_directory_in_use_is_refused_and_one_that_is_looked_at_cannot_be_used(
     engine.close().await;
     let reader = ReadOnlyEngine::open(config.clone()).unwrap();
     let another = ReadOnlyEngine::open(config.clone()).unwrap();
-    assert!(matches!(EmbeddedEngine::open(config.clone()).map(drop), Err(OpenError::Locked { .. })));
+    assert_matches!(EmbeddedEngine::open(config.clone()).map(drop), Err(OpenError::Locked { .. }));
     drop((reader, another));
     EmbeddedEngine::open(config).unwrap().close().await;
 }
@@ -94,10 +95,10 @@ async fn a_directory_in_use_is_refused_and_one_that_is_looked_at_cannot_be_used(
 fn a_directory_without_data_is_not_made_one_with_data() {
     let temp = tempfile::tempdir().unwrap();
     let config = config(temp.path());
-    assert!(matches!(ReadOnlyEngine::open(config.clone()).map(drop), Err(OpenError::Absent { .. })));
+    assert_matches!(ReadOnlyEngine::open(config.clone()).map(drop), Err(OpenError::Absent { .. }));
     assert!(!config.dir.exists());
     std::fs::create_dir(&config.dir).unwrap();
-    assert!(matches!(ReadOnlyEngine::open(config.clone()).map(drop), Err(OpenError::Absent { .. })));
+    assert_matches!(ReadOnlyEngine::open(config.clone()).map(drop), Err(OpenError::Absent { .. }));
     assert_eq!(files(&config).len(), 0);
 }
 
@@ -108,7 +109,7 @@ fn a_directory_that_cannot_be_read_is_not_said_to_be_empty() {
     std::fs::create_dir(&config.dir).unwrap();
     // Not even the superuser reads a link to itself.
     std::os::unix::fs::symlink("FORMAT", config.dir.join("FORMAT")).unwrap();
-    assert!(matches!(ReadOnlyEngine::open(config).map(drop), Err(OpenError::Unreadable { .. })));
+    assert_matches!(ReadOnlyEngine::open(config).map(drop), Err(OpenError::Unreadable { .. }));
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! What is kept for copies stays for them: without it a full disk cannot be emptied.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 
 use engine::{Batch, BatchClass, CommitError, Engine};
@@ -31,7 +32,7 @@ async fn the_first_deletion_on_a_full_disk_leaves_the_share_of_copies_too() {
     let (shared, writer) = writer_alone(&fs);
     fs.set_capacity(Some(fs.taken()));
     let answers = answers(&shared, writer, [freeing(20 * KIB), freeing(8 * KIB)]);
-    assert!(matches!(answers, [Err(CommitError::NoSpace(_)), Ok(())]), "{answers:?}");
+    assert_matches!(answers, [Err(CommitError::NoSpace(_)), Ok(())]);
 }
 
 #[tokio::test]
@@ -68,13 +69,13 @@ async fn deletions_go_on_in_a_new_segment_where_the_last_one_does_not_get_its_sp
     let fs = nearly_rolled().await;
     let (shared, writer) = writer_alone(&fs);
     fs.set_capacity(Some(fs.taken()));
-    assert!(matches!(answers(&shared, writer, [freeing(2 * KIB)]), [Ok(())]));
+    assert_matches!(answers(&shared, writer, [freeing(2 * KIB)]), [Ok(())]);
     // It was the reserve. As a write that failed leaves it.
     let last = recover(&fs, &small()).unwrap().active;
     let (shared, writer) = writer_alone(&fs);
     last.file.set_len(last.end).unwrap();
     fs.set_capacity(Some(fs.taken() + 18 * KIB));
-    assert!(matches!(answers(&shared, writer, [freeing(KIB)]), [Ok(())]));
+    assert_matches!(answers(&shared, writer, [freeing(KIB)]), [Ok(())]);
 }
 
 #[tokio::test]
@@ -98,7 +99,7 @@ async fn a_process_without_descriptors_keeps_its_reserve_and_does_not_say_that_t
     let (shared, writer) = writer_alone(&fs);
     fs.faults(|faults| faults.descriptors = true);
     let answers = answers(&shared, writer, [freeing(4 * KIB)]);
-    assert!(matches!(answers, [Err(CommitError::Unavailable(_))]), "{answers:?}");
+    assert_matches!(answers, [Err(CommitError::Unavailable(_))]);
     assert!(shared.takes_new_data());
     set_aside(&fs, &shared.config).unwrap_err();
     assert_eq!(fs.content(RESERVE_NAME).len(), 24 * KIB);

@@ -1,5 +1,6 @@
 //! What a commit answers, whatever the cluster does to it: one test for each weakness of `tikv-client` 0.4.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ async fn a_commit_whose_answer_is_lost_is_undetermined_and_the_batch_is_whole() 
     let engine = two.cluster.connect().await;
     two.cluster.inject("KvCommit", "lose", &two.slot, BEYOND_RETRIES).await;
     let answer = engine.commit(two.batch()).await;
-    assert!(matches!(answer, Err(CommitError::Undetermined(_))), "{answer:?}");
+    assert_matches!(answer, Err(CommitError::Undetermined(_)));
     assert_eq!(two.cluster.calls("KvBatchRollback").await, 0, "R9");
     assert_eq!(two.found(&engine).await, [true, true]);
 }
@@ -60,7 +61,7 @@ async fn a_commit_that_is_answered_too_late_is_undetermined_and_the_batch_is_who
     let engine = two.cluster.connect_with(config).await;
     two.cluster.inject("KvCommit", "hang", &two.slot, 1).await;
     let answer = engine.commit(two.batch()).await;
-    assert!(matches!(answer, Err(CommitError::Undetermined(_))), "{answer:?}");
+    assert_matches!(answer, Err(CommitError::Undetermined(_)));
     let found = two.found(&two.cluster.connect().await).await;
     assert_eq!(found, [true, true]);
 }
@@ -81,7 +82,7 @@ async fn a_batch_that_cannot_be_prewritten_is_unavailable_and_leaves_nothing_beh
     let engine = two.cluster.connect_with(config).await;
     two.cluster.inject("KvPrewrite", "refuse", &two.slot, 1_000).await;
     let answer = engine.commit(two.batch()).await;
-    assert!(matches!(answer, Err(CommitError::Unavailable(_))), "{answer:?}");
+    assert_matches!(answer, Err(CommitError::Unavailable(_)));
     two.cluster.admin("/clear").await;
     // Also the lock that was written in the other region is gone, at once.
     let other = two.cluster.connect().await;

@@ -1,5 +1,6 @@
 //! The clock that all processes share.
 
+use std::assert_matches;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ async fn all_engines_on_a_cluster_go_by_one_clock_that_never_goes_back() {
         last = now;
     }
     engines[0].close().await;
-    assert!(matches!(engines[0].time().await, Err(ReadError::Closed(_))));
+    assert_matches!(engines[0].time().await, Err(ReadError::Closed(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,6 +99,6 @@ async fn a_ping_is_answered_by_pd() {
     let engine = cluster.connect().await;
     engine.ping().await.unwrap();
     cluster.admin("/inject?method=IsBootstrapped&kind=refuse&count=2").await;
-    assert!(matches!(engine.ping().await, Err(ReadError::Unavailable(_))));
+    assert_matches!(engine.ping().await, Err(ReadError::Unavailable(_)));
     engine.ping().await.unwrap();
 }

@@ -1,5 +1,6 @@
 //! What gets through to a TiKV that is busy, or short of space (ADR 0031).
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::pin::pin;
 use std::sync::Arc;
@@ -54,7 +55,7 @@ async fn a_batch_that_flow_control_keeps_refusing_is_certainly_not_applied() {
     let (slot, engine) = (cluster.key("slot"), connect(&cluster, PacedClock::Fast).await);
     refuse_all_writes(&cluster).await;
     let answer = engine.commit(Batch { class: BatchClass::Reclaim, ..batch_of(&slot, &[]) }).await;
-    assert!(matches!(answer, Err(CommitError::Unavailable(_))), "{answer:?}");
+    assert_matches!(answer, Err(CommitError::Unavailable(_)));
     assert_eq!(values(&cluster.connect().await, &[&slot]).await, [None]);
 }
 
@@ -64,7 +65,7 @@ async fn an_almost_full_store_takes_what_frees_space_and_nothing_else() {
     let (slot, engine) = (cluster.key("slot"), connect(&cluster, PacedClock::Slow).await);
     cluster.inject("KvPrewrite", "almostfull", &slot, 1_000).await;
     let answer = engine.commit(batch_of(&slot, &[])).await;
-    assert!(matches!(answer, Err(CommitError::NoSpace(_))), "{answer:?}");
+    assert_matches!(answer, Err(CommitError::NoSpace(_)));
     assert_eq!(engine.commit(Batch { class: BatchClass::Reclaim, ..batch_of(&slot, &[]) }).await, Ok(()));
 }
 
@@ -87,7 +88,7 @@ async fn a_store_that_has_no_space_for_a_rollback_is_not_waited_for_once_more() 
         cluster.inject(method, "diskfull", &slot, 1_000).await;
     }
     let answer = engine.commit(batch_of(&slot, &[])).await;
-    assert!(matches!(answer, Err(CommitError::NoSpace(_))), "{answer:?}");
+    assert_matches!(answer, Err(CommitError::NoSpace(_)));
     assert_eq!(cluster.calls("KvBatchRollback").await, 2, "one for each of two transactions");
 }
 
@@ -104,10 +105,7 @@ async fn a_record_just_below_an_entry_of_tikvs_log_is_taken_and_a_larger_one_is_
         batch
     };
     let answer = engine.commit(with_slot_of(8 << 20)).await;
-    assert!(
-        matches!(&answer, Err(CommitError::Unavailable(why)) if why.contains("raft-entry-max-size")),
-        "{answer:?}"
-    );
+    assert_matches!(&answer, Err(CommitError::Unavailable(why)) if why.contains("raft-entry-max-size"));
     assert_eq!(values(&engine, &[&slot, &beside]).await, [None, None]);
     assert_eq!(cluster.calls("KvBatchRollback").await, 1, "of one transaction");
     assert_eq!(engine.commit(with_slot_of(8_000_000)).await, Ok(()));

@@ -1,5 +1,6 @@
 //! Reads that take longer than old versions are kept.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,10 +54,7 @@ impl Reading {
 
 #[track_caller]
 fn assert_collected<T: std::fmt::Debug>(answer: &Result<T, ReadError>) {
-    assert!(
-        matches!(answer, Err(ReadError::Unavailable(why)) if why.contains("has collected")),
-        "{answer:?}"
-    );
+    assert_matches!(answer, Err(ReadError::Unavailable(why)) if why.contains("has collected"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

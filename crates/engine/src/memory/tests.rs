@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::BatchClass;
 
@@ -90,7 +92,7 @@ async fn a_full_engine_refuses_new_data_until_it_is_emptied() {
     put(&engine, "a", 6_000).await;
     let before = engine.usage();
     let refused = commit(&engine, BatchClass::Normal, |batch| batch.put("b", vec![1; 6_000])).await;
-    assert!(matches!(refused, Err(CommitError::NoSpace(_))), "{refused:?}");
+    assert_matches!(refused, Err(CommitError::NoSpace(_)));
     assert_eq!(engine.usage(), before);
     commit(&engine, BatchClass::Reclaim, |batch| {
         batch.delete("a");

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 use prost::Message;
 use proto::mvccpb::KeyValue;
@@ -100,6 +102,6 @@ fn an_empty_value_is_no_tombstone() {
         value_len: 0,
     };
     let put = space.encode_put(&record, b"k", &meta, b"");
-    assert!(matches!(space.decode_object(&record, &put), Ok(Object::Put(_))));
+    assert_matches!(space.decode_object(&record, &put), Ok(Object::Put(_)));
     assert_eq!(space.decode_object(&record, &space.encode_tombstone(&record)), Ok(Object::Tombstone));
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
@@ -106,7 +107,7 @@ async fn without_the_time_nothing_is_confirmed() {
     let (engine, leadership) = leased();
     leadership.extend(leadership.begin_record().await.unwrap(), Duration::ZERO).await;
     engine.set(0);
-    assert!(matches!(leadership.confirm().await, Err(NotConfirmed::Clock(_))));
+    assert_matches!(leadership.confirm().await, Err(NotConfirmed::Clock(_)));
 }
 
 #[tokio::test]

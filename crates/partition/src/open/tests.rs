@@ -1,5 +1,6 @@
 mod succession;
 
+use std::assert_matches;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -352,7 +353,7 @@ async fn leases_and_alarms_that_cannot_be_written_cost_neither_the_lead_nor_a_co
         async { tokio::join!(grant, system.raise(layout::system::Alarm::NoSpace), system.compact(revision)) };
     let (granted, raised, compacted) = engine.within(LEASE.length * 3, all).await.unwrap();
     for outcome in [granted, raised] {
-        assert!(matches!(outcome, Err(crate::SystemFailure::Unavailable(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(crate::SystemFailure::Unavailable(_)));
     }
     assert_eq!((compacted, system.confirm().await), (Ok(()), Ok(())));
 }
@@ -700,7 +701,7 @@ async fn a_compaction_is_not_refused_with_a_lease_that_shares_its_record() {
         let both = futures_util::future::join(store.system.compact(revision), grant);
         let (compacted, granted) = engine.within(10 * LEASE.length, both).await.unwrap();
         // Which of the regions is down is not known, so the lease goes either way.
-        assert!(matches!(granted, Err(crate::SystemFailure::Unavailable(_))), "{granted:?}");
+        assert_matches!(granted, Err(crate::SystemFailure::Unavailable(_)));
         assert_eq!([compacted.is_ok(), store.system.compacted().is_some()], [is_compacted; 2]);
     }
 }

@@ -1,5 +1,6 @@
 //! Compaction gives back exactly what nobody needs any more, whatever happens meanwhile.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -400,7 +401,7 @@ async fn who_waits_for_space_is_told_of_a_damaged_slot_that_is_in_the_way() {
     machine.engine.commit(batch).await.unwrap();
     machine.store.system.compact(Revision::new(6)).await.unwrap();
     let told = machine.store.keys.reclaimed(Revision::new(6)).await;
-    assert!(matches!(told, Err(ReadFailure::Corrupt(_))), "{told:?}");
+    assert_matches!(told, Err(ReadFailure::Corrupt(_)));
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Small requests that ask for much.
 
+use std::assert_matches;
+
 use engine::{Batch, Engine};
 use futures_util::future::join_all;
 use layout::log::Body;
@@ -48,7 +50,7 @@ async fn a_transaction_may_name_all_keys_a_few_times_and_not_a_hundred() {
     let compares = Txn { compares: vec![values_are_empty(KeyRange::all()); 128], ..Txn::default() };
     for mut txn in [reads(&all, 128), compares] {
         txn.success.push(put_op("k", "", LeaseId::NONE));
-        assert!(matches!(machine.txn(txn).await, Err(TxnFailure::TooDear(_))));
+        assert_matches!(machine.txn(txn).await, Err(TxnFailure::TooDear(_)));
     }
     assert_eq!(machine.revision(), 2);
 }
@@ -82,7 +84,7 @@ async fn a_value_that_is_compared_often_counts_once_and_too_many_values_are_refu
     let first = vec![values_are_empty(KeyRange::single(&key("0")))];
     let around = Txn { compares: first, success: vec![not_run], ..Txn::default() };
     assert!(!machine.txn(around).await.unwrap().branch.succeeded);
-    assert!(matches!(machine.txn(Txn { compares, ..Txn::default() }).await, Err(TxnFailure::TooDear(_))));
+    assert_matches!(machine.txn(Txn { compares, ..Txn::default() }).await, Err(TxnFailure::TooDear(_)));
 }
 
 #[tokio::test]
@@ -192,7 +194,7 @@ async fn no_more_is_read_of_an_answer_that_is_too_large_to_be_sent() {
     let reads = vec![Op::Range(RangeOp::of(KeyRange::single(&key("0")))); 64];
     let success = vec![Op::Txn(Txn { success: reads, ..Txn::default() }); 64];
     let answered = machine.txn(Txn { success, ..Txn::default() }).await.map(drop);
-    assert!(matches!(answered, Err(TxnFailure::AnswerTooLarge(read)) if read >> 20 == 2048), "{answered:?}");
+    assert_matches!(answered, Err(TxnFailure::AnswerTooLarge(read)) if read >> 20 == 2048);
 }
 
 /// The index only says that the values are that long, so that the test needs no such memory.

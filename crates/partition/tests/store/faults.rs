@@ -1,5 +1,6 @@
 //! The engine refuses, runs full, or does not say: clients hear the truth, and nothing is lost or torn.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ async fn an_engine_that_refuses_five_times_is_hidden_from_clients() {
 async fn an_engine_that_keeps_refusing_is_told_and_nothing_was_changed() {
     let machine = Machine::start(retentive()).await;
     machine.engine.script_commits([CommitFault::Refused; 6]);
-    assert!(matches!(machine.txn(put("a", "x")).await, Err(TxnFailure::Unavailable(_))));
+    assert_matches!(machine.txn(put("a", "x")).await, Err(TxnFailure::Unavailable(_)));
     assert_eq!((machine.revision(), value_of(&machine, "a").await), (1, None));
     assert_eq!(machine.put("b", "y").await.get(), 2, "nobody has seen the number");
     assert_eq!(machine.slots(USER).await.len(), 3, "no slot was spent on it");
@@ -56,7 +57,7 @@ async fn a_huge_batch_is_not_offered_again_once_refusals_have_taken_a_second() {
                 clock.advance(Duration::from_millis(millis));
             }
         });
-        assert!(matches!(written, Ok(_) | Err(TxnFailure::Unavailable(_))));
+        assert_matches!(written, Ok(_) | Err(TxnFailure::Unavailable(_)));
         assert_eq!([written.is_ok(), value_of(&machine, "a").await.is_some()], [is_written; 2], "{bytes}");
     }
 }
@@ -75,7 +76,7 @@ async fn a_batch_whose_answer_was_lost_happened_once() {
 async fn a_batch_that_was_lost_is_refused_behind_a_filler() {
     let machine = Machine::start(retentive()).await;
     machine.engine.script_commits([CommitFault::UndeterminedNotApplied]);
-    assert!(matches!(machine.txn(put("a", "x")).await, Err(TxnFailure::Unavailable(_))));
+    assert_matches!(machine.txn(put("a", "x")).await, Err(TxnFailure::Unavailable(_)));
     assert_eq!(machine.slots(USER).await.last().unwrap().1.body, Body::Filler);
     assert_eq!((machine.revision(), value_of(&machine, "a").await), (1, None));
     assert_eq!(machine.put("b", "y").await.get(), 2);
@@ -85,7 +86,7 @@ async fn a_batch_that_was_lost_is_refused_behind_a_filler() {
 async fn a_batch_that_arrives_after_its_filler_changes_nothing() {
     let machine = Machine::start(retentive()).await;
     machine.engine.script_commits([CommitFault::UndeterminedAppliedLater { calls: None }]);
-    assert!(matches!(machine.txn(put("a", "x")).await, Err(TxnFailure::Unavailable(_))));
+    assert_matches!(machine.txn(put("a", "x")).await, Err(TxnFailure::Unavailable(_)));
     assert_eq!(machine.engine.apply_late().await, 1);
     assert_eq!(machine.put("b", "y").await.get(), 2);
     let machine = machine.restart().await;
@@ -96,7 +97,7 @@ async fn a_batch_that_arrives_after_its_filler_changes_nothing() {
 async fn a_batch_that_arrives_after_its_place_was_compacted_changes_nothing() {
     let machine = Machine::start(forgetful()).await;
     machine.engine.script_commits([CommitFault::UndeterminedAppliedLater { calls: None }]);
-    assert!(matches!(machine.txn(put("a", "lost")).await, Err(TxnFailure::Unavailable(_))));
+    assert_matches!(machine.txn(put("a", "lost")).await, Err(TxnFailure::Unavailable(_)));
     for value in ["kept", "x", "y", "z"] {
         machine.put(if value == "kept" { "a" } else { "b" }, value).await;
     }
@@ -149,7 +150,7 @@ async fn an_engine_that_closes_before_the_outcome_is_known_stops_the_process() {
         hold.release();
         second.await
     });
-    assert!(matches!(first, Err(TxnFailure::Undetermined(_))), "{first:?}");
+    assert_matches!(first, Err(TxnFailure::Undetermined(_)));
     assert!(
         matches!(second, Err(TxnFailure::Unavailable(_))),
         "what was never begun certainly did not happen"
@@ -223,7 +224,7 @@ async fn a_full_disk_refuses_puts_and_lets_deletions_of_the_same_batch_pass() {
         machine.txn(delete("a")),
         machine.txn(Txn::only(Op::Range(RangeOp::of(KeyRange::all())))),
     );
-    assert!(matches!(put_c, Err(TxnFailure::NoSpace(_))));
+    assert_matches!(put_c, Err(TxnFailure::NoSpace(_)));
     let delete_a = delete_a.unwrap();
     assert_eq!((delete_a.revision.get(), deleted(&delete_a)), (4, 1));
     let observed = observed.unwrap();
@@ -261,8 +262,8 @@ async fn what_becomes_a_put_without_the_put_before_it_is_refused_alone() {
     };
     let (first, turned, freed) =
         tokio::join!(machine.txn(put("a", "")), machine.txn(turning), machine.txn(delete("x")));
-    assert!(matches!(first, Err(TxnFailure::NoSpace(_))));
-    assert!(matches!(turned, Err(TxnFailure::NoSpace(_))), "{turned:?}");
+    assert_matches!(first, Err(TxnFailure::NoSpace(_)));
+    assert_matches!(turned, Err(TxnFailure::NoSpace(_)));
     assert_eq!(freed.unwrap().revision.get(), 3);
     assert_eq!(machine.store.keys.key_count(), 0);
 }

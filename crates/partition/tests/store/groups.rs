@@ -1,5 +1,6 @@
 //! Batches of two partitions that share a commit: each has its own slot, and finds out by itself what became of that.
 
+use std::assert_matches;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +115,7 @@ async fn one_whose_partition_was_taken_over_fails_alone() {
     batch.insert(slot.clone(), space().encode_log(&slot, &takeover));
     crowded.machine.engine.commit(batch).await.unwrap();
     let heard = crowded.put_both().await;
-    assert!(matches!(heard, [Ok(()), Err(TxnFailure::Unavailable(_))]), "{heard:?}");
+    assert_matches!(heard, [Ok(()), Err(TxnFailure::Unavailable(_))]);
 }
 
 /// As where its region says to every write that it is busy: each batch of that partition would hold up a group again.

@@ -1,5 +1,6 @@
 //! A store that was not written but imported does everything that others do.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use base::SeededRandom;
@@ -190,7 +191,7 @@ async fn an_engine_that_goes_on_refusing_ends_an_import() {
     let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
     engine.script_commits([CommitFault::Refused; 100]);
     let refused = Import::begin(engine.clone(), &SeededRandom::new(5), space()).await.err();
-    assert!(matches!(refused, Some(ImportFailure::Write(CommitError::Unavailable(_)))), "{refused:?}");
+    assert_matches!(refused, Some(ImportFailure::Write(CommitError::Unavailable(_))));
     assert_eq!(engine.counts().refused, 30);
 }
 

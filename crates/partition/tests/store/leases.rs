@@ -1,5 +1,7 @@
 //! Keys on leases: attached, moved, detached, and deleted with them.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use model::{KeyRange, LeaseId, LeaseTtl, Op, PutLease, PutOp, PutValue, Revision, Txn};
@@ -180,6 +182,6 @@ async fn a_lease_without_keys_waits_for_a_put_that_was_on_its_way() {
     });
     attached.unwrap();
     // The clock of this machine makes every wait too long.
-    assert!(matches!(detached, Err(TxnFailure::Undetermined(_))), "{detached:?}");
+    assert_matches!(detached, Err(TxnFailure::Undetermined(_)));
     assert_eq!(machine.store.keys.delete_attached(ONE, 10).await, Ok(Detached { deleted: 1, left: 0 }));
 }

@@ -1,5 +1,6 @@
 //! A line between a leader and an owner that one of them ends in order.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +67,7 @@ async fn a_leader_that_stops_takes_back_only_what_it_is_still_asked_to_write() {
     settle().await;
     assert_eq!(leader.keys.txn(put("b", "x")).await.unwrap_err(), TxnFailure::Elsewhere);
     let both = Txn { success: vec![delete_op("b"), delete_op("d")], ..Txn::default() };
-    assert!(matches!(leader.keys.txn(both).await, Err(TxnFailure::Unavailable(_))));
+    assert_matches!(leader.keys.txn(both).await, Err(TxnFailure::Unavailable(_)));
     drop(leader);
     settle().await;
     assert_eq!(tasks_of_leader.drain(Duration::from_secs(60)).now_or_never(), Some(true));

@@ -1,5 +1,7 @@
 //! The log as somebody reads it who does not serve the store.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use engine::{Batch, Engine};
 use layout::log::{Body, PartitionId, Slot, SystemChange};
@@ -141,7 +143,7 @@ async fn what_is_missing_without_a_compaction_is_damage() {
         let Body::Changes(changes) = &record.body else { panic!("{record:?}") };
         reader.contents(changes).await.unwrap_err()
     };
-    assert!(matches!(failure, ReadFailure::Corrupt(text) if text.contains("object record")));
+    assert_matches!(failure, ReadFailure::Corrupt(text) if text.contains("object record"));
     let mut batch = Batch::new();
     batch.delete(space().log_key(PartitionId::FIRST, Slot(4)));
     machine.engine.commit(batch).await.unwrap();

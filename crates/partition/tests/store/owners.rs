@@ -1,5 +1,6 @@
 //! Leader and owner of a partition as each of them sees the other, where one of them is late or its messages are lost.
 
+use std::assert_matches;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,7 @@ impl Leader<'_> {
         let before =
             Before { slot, revision: record.revision, partitions: self.machine.settings.partitions.count() };
         self.says.send(ToOwner::Assign(tenure, before)).unwrap();
-        assert!(matches!(self.hears.recv().await, Some(FromOwner::Owns(of)) if of == tenure));
+        assert_matches!(self.hears.recv().await, Some(FromOwner::Owns(of)) if of == tenure);
         tenure
     }
 
@@ -155,7 +156,7 @@ async fn a_batch_that_waits_for_its_turn_is_not_begun_once_its_partition_is_reca
                 leader.says.send(ToOwner::Recall(second)).unwrap();
             };
             assert_eq!(join(write("b"), recall).await.0, Err(TxnFailure::Elsewhere));
-            assert!(matches!(leader.hears.recv().await, Some(FromOwner::Released(of)) if of == second));
+            assert_matches!(leader.hears.recv().await, Some(FromOwner::Released(of)) if of == second);
         };
         join(write("a"), script).await.0.unwrap_err();
     })
@@ -180,7 +181,7 @@ async fn keys_of_a_lease_are_not_deleted_in_a_later_tenure_than_that_was_asked_i
         join(owner.txn(put("a", "stuck")), meanwhile).await.0.unwrap_err();
         settle().await;
         while let Ok(said) = leader.hears.try_recv() {
-            assert!(matches!(said, FromOwner::Released(_)), "{said:?}");
+            assert_matches!(said, FromOwner::Released(_));
         }
     })
     .await;
@@ -235,7 +236,7 @@ async fn a_partition_is_not_taken_up_while_a_batch_of_the_one_that_it_was_split_
             let before = Before { slot, revision: Revision::new(2), partitions: 2 };
             leader.says.send(ToOwner::Assign(child, before)).unwrap();
             let answer = leader.hears.recv().await.unwrap();
-            assert!(matches!(answer, FromOwner::Released(of) if of == child), "{answer:?}");
+            assert_matches!(answer, FromOwner::Released(of) if of == child);
             hold.release();
         };
         let (stuck, ()) = tokio::join!(owner.txn(put("z", "never")), split);
@@ -501,7 +502,7 @@ async fn an_owner_is_not_asked_again_and_again_for_keys_of_a_lease_that_it_canno
         owner.keys.txn(Txn::only(put_op("a", "x", LEASE))).await.unwrap();
         engine.take_down([space().index_span().into()]);
         let detached = within(&lent.clock, SLOW, keys.delete_attached(LEASE, 10)).await;
-        assert!(matches!(detached, Err(TxnFailure::Unavailable(_))), "{detached:?}");
+        assert_matches!(detached, Err(TxnFailure::Unavailable(_)));
     })
     .await;
 }
@@ -539,7 +540,7 @@ async fn a_partition_that_cannot_be_taken_back_holds_up_no_other_one_for_long() 
         keys.txn(put("a", "x")).await
     };
     let (first, lower) = within(&clock, Duration::from_secs(6), join(both(), behind_it)).await;
-    assert!(matches!(&first, Err(TxnFailure::Unavailable(_))), "{first:?}");
+    assert_matches!(&first, Err(TxnFailure::Unavailable(_)));
     lower.unwrap();
     let at_once = join3(both(), keys.delete_attached(LEASE, 10), keys.split(key("t")));
     let (second, detached, split) = within(&clock, Duration::ZERO, at_once).await;
@@ -568,7 +569,7 @@ async fn a_lease_does_not_wait_for_an_owner_that_has_gone_while_its_partition_ca
     let takeover = engine.hold_next_commit();
     let lent = over_a_line(assignments, member, async |tenure, says, hears| {
         says.send(FromOwner::Owns(tenure)).unwrap();
-        assert!(matches!(hears.recv().await, Some(ToOwner::DeleteAttached(..))));
+        assert_matches!(hears.recv().await, Some(ToOwner::DeleteAttached(..)));
     });
     let revocation = async {
         assignments.owners().wait_for(|owners| owners[0] == Some(member)).await.unwrap();
@@ -708,7 +709,7 @@ async fn an_owner_that_does_not_get_done_holds_nobody_up_for_long() {
     over_a_line(assignments, member, async |tenure, says, hears| {
         says.send(FromOwner::Owns(tenure)).unwrap();
         says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), Proof::Slot)).unwrap();
-        assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
+        assert_matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_))));
         assert_eq!(assignments.failures(member), 0);
         while !assignments.is_here(0) {
             clock.advance(Duration::from_secs(1));
@@ -745,7 +746,7 @@ async fn a_leader_that_sleeps_while_it_takes_a_partition_back_takes_nothing_of_t
         let lending = over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, hears| {
             says.send(FromOwner::Owns(tenure)).unwrap();
             says.send(FromOwner::Take(tenure, 1, 2, Vec::new(), Proof::Slot)).unwrap();
-            assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
+            assert_matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_))));
             let passing = std::iter::repeat_n(ReadFault::Pass, reads_before);
             engine.script_reads(passing.chain([ReadFault::Delay(SLOW)]));
             says.send(FromOwner::Released(tenure)).unwrap();
@@ -775,7 +776,7 @@ async fn what_an_owner_has_left_on_its_keys_is_settled_and_nothing_of_others() {
     over_a_line(assignments, Incarnation(7), async |tenure, says, hears| {
         says.send(FromOwner::Owns(tenure)).unwrap();
         says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), Proof::Slot)).unwrap();
-        assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
+        assert_matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_))));
         assert_eq!(engine.settled(&keys), [true; 4], "when the store was opened");
         while !assignments.is_here(0) {
             pass(&clock, Duration::from_secs(1)).await;
@@ -808,7 +809,7 @@ async fn a_split_that_cannot_be_leaves_the_partition_with_its_owner() {
     over_a_line(leader.assignments(), Incarnation(7), async |tenure, says, hears| {
         says.send(FromOwner::Owns(tenure)).unwrap();
         tokio::select! {
-            split = leader.keys.split(key(&"m".repeat(2000))) => assert!(matches!(split, Err(SplitFailure::Bad(_)))),
+            split = leader.keys.split(key(&"m".repeat(2000))) => assert_matches!(split, Err(SplitFailure::Bad(_))),
             heard = hears.recv() => panic!("{heard:?}"),
         }
     })
@@ -879,7 +880,7 @@ async fn a_line_that_breaks_with_something_undone_is_a_failure_that_outlives_it(
     over_a_line(assignments, member, async |tenure, says, hears| {
         says.send(FromOwner::Owns(tenure)).unwrap();
         says.send(FromOwner::Take(tenure, 1, 1, Vec::new(), Proof::Slot)).unwrap();
-        assert!(matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_)))));
+        assert_matches!(hears.recv().await, Some(ToOwner::Granted(_, 1, Ok(_))));
     })
     .await;
     assert_eq!(assignments.failures(member), 2, "it had begun a batch");
@@ -977,7 +978,7 @@ async fn a_partition_is_not_given_away_behind_a_batch_whose_outcome_is_unknown()
     };
     let serving = assignments.serve(member, from_member, to_member);
     let (_, unclear, ()) = join3(serving, machine.txn(put("a", "1")), meanwhile).await;
-    assert!(matches!(unclear, Err(TxnFailure::Undetermined(_))), "{unclear:?}");
+    assert_matches!(unclear, Err(TxnFailure::Undetermined(_)));
     assert!(!std::iter::from_fn(|| hears.try_recv().ok()).any(|said| matches!(said, ToOwner::Assign(..))));
 }
 

@@ -1,5 +1,6 @@
 //! Two processes on one engine: the second owns the store, the first finds out at its next write.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use engine::MemoryEngine;
@@ -22,8 +23,8 @@ async fn a_deposed_owner_fails_at_its_next_write_for_certain_and_stops() {
     wrote(&mut history, "a");
     let second = first.rival().await.unwrap();
     let (failure, waiting) = tokio::join!(first.txn(put("b", "x")), first.txn(put("c", "x")));
-    assert!(matches!(failure, Err(TxnFailure::Unavailable(_))), "{failure:?}");
-    assert!(matches!(waiting, Err(TxnFailure::Unavailable(_))), "{waiting:?}");
+    assert_matches!(failure, Err(TxnFailure::Unavailable(_)));
+    assert_matches!(waiting, Err(TxnFailure::Unavailable(_)));
     first.supervisor.shutdown().begun().await;
     let reason = first.supervisor.failure().unwrap();
     assert!(reason.task == "sequencer" && reason.reason.contains("slot 4 of partition 1"), "{reason}");
@@ -61,10 +62,10 @@ async fn an_owner_that_slept_through_takeovers_and_a_compaction_writes_nothing_i
         history.compacted = history.revision();
         assert!(owner.slots(USER).await.len() < slots, "the compaction removes slots");
         let failure = sleeper.txn(put("a", "stale")).await;
-        assert!(matches!(failure, Err(TxnFailure::Unavailable(_))), "{failure:?}");
+        assert_matches!(failure, Err(TxnFailure::Unavailable(_)));
         let ttl = LeaseTtl::clamped(60, 1).unwrap();
         let failure = sleeper.store.system.grant(LeaseId(1), ttl).await;
-        assert!(matches!(failure, Err(SystemFailure::Unavailable(_))), "{failure:?}");
+        assert_matches!(failure, Err(SystemFailure::Unavailable(_)));
         history.check(&owner.store.keys, &KeyRange::all()).await;
         history.check_engine(&owner.engine_view()).await;
         let owner = owner.restart().await;
@@ -103,7 +104,7 @@ async fn the_system_partition_changes_hands_too() {
     assert_eq!(second.store.cluster_id, first.store.cluster_id);
     let ttl = LeaseTtl::clamped(60, 1).unwrap();
     let failure = first.store.system.grant(LeaseId(1), ttl).await;
-    assert!(matches!(failure, Err(SystemFailure::Unavailable(_))), "{failure:?}");
+    assert_matches!(failure, Err(SystemFailure::Unavailable(_)));
     first.supervisor.shutdown().begun().await;
     assert_eq!(first.supervisor.failure().unwrap().task, "system sequencer");
     second.store.system.grant(LeaseId(2), ttl).await.unwrap();

@@ -1,5 +1,6 @@
 //! Several partitions, each with a log of its own that is written while others are: one order of revisions all the same.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,7 +102,7 @@ async fn what_fails_leaves_a_gap_where_others_went_on_and_none_where_nobody_did(
         machine.engine.script_commits([CommitFault::Refused; 6]);
         hold.release();
     });
-    assert!(matches!(failed, Err(TxnFailure::Unavailable(_)) | Ok(_)), "{failed:?}");
+    assert_matches!(failed, Err(TxnFailure::Unavailable(_)) | Ok(_));
     let revision = match failed {
         // The hold let the first offer pass; the script struck the next one.
         Ok(outcome) => outcome.revision.get(),
@@ -322,7 +323,7 @@ async fn what_may_have_happened_is_not_passed_over_by_what_comes_after() {
     machine.engine.script_commits([CommitFault::UndeterminedApplied]);
     machine.engine.script_reads([ReadFault::Corrupt]);
     let (unclear, later) = tokio::join!(machine.txn(put("a", "1")), machine.txn(put("z", "1")));
-    assert!(matches!(unclear, Err(TxnFailure::Undetermined(_))), "{unclear:?}");
+    assert_matches!(unclear, Err(TxnFailure::Undetermined(_)));
     assert_eq!(later.unwrap().revision.get(), 3, "it was on its way, and is there");
     // 2 is durable, and this process does not know it: it ends, and until then shows no state with 3 and without 2.
     let refused = partition.view(ReadRevision::Latest).await.map(drop).unwrap_err();
@@ -458,10 +459,10 @@ async fn nothing_is_answered_from_a_state_that_may_lack_a_batch_of_another_seque
         machine.engine.script_reads([ReadFault::Corrupt]);
         let success = ["a", "z"].map(|key| put_op(key, "1", LeaseId::NONE)).into();
         let unclear = machine.txn(Txn { success, ..Txn::default() }).await;
-        assert!(matches!(unclear, Err(TxnFailure::Undetermined(_))), "{unclear:?}");
+        assert_matches!(unclear, Err(TxnFailure::Undetermined(_)));
         for _ in 0..2 {
             let refused = machine.txn(next.clone()).await;
-            assert!(matches!(refused, Err(TxnFailure::Unavailable(_))), "{refused:?}");
+            assert_matches!(refused, Err(TxnFailure::Unavailable(_)));
         }
         let machine = machine.restart().await;
         assert_eq!(keys_at(&machine.store.keys, ReadRevision::Latest).await, (2, 2));

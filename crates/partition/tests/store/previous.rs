@@ -1,5 +1,6 @@
 //! What an event replaced is read once for all who watch it.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ async fn the_failure_of_one_is_not_that_of_the_others() {
     assert!((&mut other).now_or_never().is_none());
     drop(first);
     machine.engine.script_reads([ReadFault::Unavailable]);
-    assert!(matches!(keys.look_up_previous(&events).await, Err(ReadFailure::Unavailable(_))));
+    assert_matches!(keys.look_up_previous(&events).await, Err(ReadFailure::Unavailable(_)));
     other.await.unwrap();
     assert!(all_keep_it(&events));
 }
@@ -101,7 +102,7 @@ async fn that_it_is_gone_is_an_answer_for_all() {
     machine.engine.commit(loss).await.unwrap();
     let all = try_join_all((0..10).map(|_| machine.store.keys.look_up_previous(&events)));
     assert_eq!(counting_reads(&machine, all).await, (Ok(vec![(); 10]), ONE_READ));
-    assert!(matches!(machine.store.keys.previous(&events[0]).await, Err(ReadFailure::Corrupt(_))));
+    assert_matches!(machine.store.keys.previous(&events[0]).await, Err(ReadFailure::Corrupt(_)));
 }
 
 /// It may wait for a region that is down, of which the others need nothing.

@@ -1,6 +1,7 @@
 //! A process that follows another one: it tells the same states and events, whatever becomes of what it is sent, and
 //! leads later without loading anything again.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -420,7 +421,7 @@ async fn an_owner_that_finds_out_late_that_it_has_a_successor_knows_what_that_ha
         let (slot, _) = *leader.slots(USER).await.last().unwrap();
         let before = Before { slot, revision: Revision::new(2), partitions: 1 };
         to_owner.send(ToOwner::Assign(tenure, before)).unwrap();
-        assert!(matches!(from_owner.recv().await, Some(FromOwner::Owns(_))));
+        assert_matches!(from_owner.recv().await, Some(FromOwner::Owns(_)));
         let late = owner.txn(put("a", "late"));
         let meanwhile = async {
             let Some(FromOwner::Take(_, request, 1, ..)) = from_owner.recv().await else { panic!() };

@@ -1,5 +1,6 @@
 //! Splitting a partition while the store is used: nothing is lost, told twice, or carried out in the wrong place.
 
+use std::assert_matches;
 use std::pin::pin;
 
 use engine::Engine;
@@ -169,7 +170,7 @@ async fn a_split_that_the_engine_refuses_has_not_happened_and_can_be_asked_for_a
     machine.put("z", "1").await;
     machine.engine.script_commits([CommitFault::Refused; 6]);
     let refused = machine.store.keys.split(key("m")).await;
-    assert!(matches!(refused, Err(SplitFailure::Unavailable(_))), "{refused:?}");
+    assert_matches!(refused, Err(SplitFailure::Unavailable(_)));
     assert_eq!(machine.store.keys.partition_count(), 1);
     assert_eq!(machine.put("z", "2").await.get(), 3);
     assert_eq!(machine.store.keys.split(key("m")).await, Ok(UPPER));
@@ -201,7 +202,7 @@ async fn a_process_that_cannot_find_out_whether_it_has_split_says_so_and_ends() 
     machine.engine.script_commits([CommitFault::UndeterminedApplied]);
     machine.engine.script_reads([ReadFault::Corrupt]);
     let outcome = machine.store.keys.split(key("m")).await;
-    assert!(matches!(outcome, Err(SplitFailure::Undetermined(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(SplitFailure::Undetermined(_)));
     machine.supervisor.shutdown().begun().await;
     let machine = machine.restart().await;
     assert_eq!(machine.store.keys.partition_count(), 2);
@@ -243,7 +244,7 @@ async fn an_overtaken_leader_writes_nothing_to_partitions_that_its_successor_has
     old.store.keys.look_for_partitions(3).await.unwrap();
     let success = ["n", "u"].map(|name| put_op(name, "1", LeaseId::NONE)).into();
     let outcome = old.txn(Txn { success, ..Txn::default() }).await;
-    assert!(matches!(outcome, Err(TxnFailure::Unavailable(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(TxnFailure::Unavailable(_)));
     assert!(keys_of(&new, ReadRevision::Latest).await.is_empty());
 }
 

@@ -1,5 +1,7 @@
 //! The newest state as somebody reads it who does not serve the store: what a server would serve.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use engine::{Batch, Engine};
 use futures_util::future::join_all;
@@ -88,7 +90,7 @@ async fn a_version_that_is_gone_is_damage() {
     machine.engine.commit(batch).await.unwrap();
     let state = stored(&machine).await;
     let read = state.versions(&named(&facts(&state).await)).await;
-    assert!(matches!(read, Err(ReadFailure::Corrupt(text)) if text.contains("missing")));
+    assert_matches!(read, Err(ReadFailure::Corrupt(text)) if text.contains("missing"));
 }
 
 #[tokio::test]

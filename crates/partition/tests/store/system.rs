@@ -1,5 +1,6 @@
 //! The system partition: leases, compactions, alarms, and its own log.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,7 +108,7 @@ async fn a_full_disk_refuses_grants_alone() {
         system.begin_revoke(LeaseId(1)),
         system.raise(Alarm::NoSpace)
     );
-    assert!(matches!(granted, Err(SystemFailure::NoSpace(_))));
+    assert_matches!(granted, Err(SystemFailure::NoSpace(_)));
     assert_eq!((revoked, raised), (Ok(()), Ok(())));
     assert!(system.is_raised(Alarm::NoSpace) && system.lease(LeaseId(2)).is_none());
 }

@@ -1,5 +1,6 @@
 //! A part of the engine is down: what needs it waits outside of batches, and all else goes on (ADR 0054).
 
+use std::assert_matches;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +95,7 @@ async fn after_six_seconds_its_client_hears_that_it_has_not_happened() {
         assert!(waits(&mut needy).await);
         clock.advance(SECOND);
     }
-    assert!(matches!(needy.await, Err(TxnFailure::Unavailable(why)) if why.contains("does not answer")));
+    assert_matches!(needy.await, Err(TxnFailure::Unavailable(why)) if why.contains("does not answer"));
     assert_eq!(newest(&machine).await, (2, 1));
 }
 
@@ -127,7 +128,7 @@ async fn who_compares_a_value_there_fails_and_who_compares_another_in_the_same_b
     }
     machine.engine.take_down([objects_of("b")]);
     let (needy, other) = tokio::join!(machine.txn(put_if_one("b")), machine.txn(put_if_one("c")));
-    assert!(matches!(needy, Err(TxnFailure::Read(ReadFailure::Unavailable(_)))), "{needy:?}");
+    assert_matches!(needy, Err(TxnFailure::Read(ReadFailure::Unavailable(_))));
     other.unwrap();
     assert_eq!(newest(&machine).await, (4, 3));
 }
@@ -203,7 +204,7 @@ async fn a_lease_keeps_its_keys_there_and_fails_nobody_who_shares_the_batch() {
     let keys = &machine.store.keys;
     let (detached, _) = tokio::join!(keys.delete_attached(LEASE, 10), machine.put("a", "1"));
     assert_eq!(detached.map(|step| (step.deleted, step.left)), Ok((1, 1)));
-    assert!(matches!(keys.delete_attached(LEASE, 10).await, Err(TxnFailure::Unavailable(_))));
+    assert_matches!(keys.delete_attached(LEASE, 10).await, Err(TxnFailure::Unavailable(_)));
     machine.engine.heal();
     assert_eq!(keys.delete_attached(LEASE, 10).await.map(|step| (step.deleted, step.left)), Ok((1, 0)));
 }
@@ -216,7 +217,7 @@ async fn nor_does_a_lease_whose_next_key_is_there_only_behind_a_deletion_of_the_
     let delete = Op::Delete(DeleteOp { range: KeyRange::single(&key("a")), return_previous: false });
     let (deleted, detached) =
         tokio::join!(machine.txn(Txn::only(delete)), machine.store.keys.delete_attached(LEASE, 1));
-    assert!(matches!(detached, Err(TxnFailure::Unavailable(_))), "{detached:?}");
+    assert_matches!(detached, Err(TxnFailure::Unavailable(_)));
     deleted.unwrap();
     assert_eq!(newest(&machine).await, (4, 1));
 }
@@ -262,7 +263,7 @@ async fn a_split_whose_new_log_would_be_there_is_refused_at_once_and_the_partiti
     let (machine, _clock) = machine().await;
     machine.engine.take_down([space().log_span(PartitionId::at(2), Slot(0)).into()]);
     let mut split = pin!(async {
-        assert!(matches!(machine.store.keys.split(key("f")).await, Err(SplitFailure::Unavailable(_))));
+        assert_matches!(machine.store.keys.split(key("f")).await, Err(SplitFailure::Unavailable(_)));
     });
     assert!(!waits(&mut split).await);
     assert_eq!(machine.put("g", "1").await.get(), 2);
@@ -321,8 +322,7 @@ async fn a_partition_whose_log_is_known_to_be_down_is_fetched_for_no_transaction
     assert!(!waits(&mut pin!(machine.put("c", "1"))).await);
     let split = machine.store.keys.split(key("t"));
     assert!(
-        !waits(&mut pin!(split.map(|split| assert!(matches!(split, Err(SplitFailure::Unavailable(_)))))))
-            .await
+        !waits(&mut pin!(split.map(|split| assert_matches!(split, Err(SplitFailure::Unavailable(_)))))).await
     );
     assert!(waits(&mut serving).await && from_leader.is_empty());
 }
@@ -335,5 +335,5 @@ async fn a_leader_that_stops_does_not_wait_for_what_is_put_off() {
     let mut needy = pin!(machine.txn(put("b", "1")));
     assert!(waits(&mut needy).await);
     machine.supervisor.shutdown().begin();
-    assert!(matches!(needy.now_or_never(), Some(Err(TxnFailure::Unavailable(_)))));
+    assert_matches!(needy.now_or_never(), Some(Err(TxnFailure::Unavailable(_))));
 }

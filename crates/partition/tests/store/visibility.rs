@@ -1,5 +1,6 @@
 //! Nothing of a batch is shown to anyone before it is durable.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use engine::fault::CommitFault;
@@ -47,7 +48,7 @@ async fn what_changes_more_keys_than_the_engine_takes_changes_none() {
     assert_eq!(machine.txn(Txn { success, ..Txn::default() }).await, Err(TxnFailure::TooLarge(3, 2)));
     machine.put(&"k".repeat(300), "1").await;
     let too_long = machine.txn(delete(KeyRange::all())).await;
-    assert!(matches!(&too_long, Err(TxnFailure::TooDear(why)) if why.contains("301 bytes")), "{too_long:?}");
+    assert_matches!(&too_long, Err(TxnFailure::TooDear(why)) if why.contains("301 bytes"));
     assert_shows(&machine, 6, 2).await;
 }
 
@@ -99,7 +100,7 @@ async fn a_failure_that_was_seen_on_a_batch_that_fails_is_not_told() {
     };
     machine.engine.script_commits([CommitFault::Refused; 6]);
     let (deleted, kept) = tokio::join!(machine.txn(delete("a")), machine.txn(keeps("a")));
-    assert!(matches!(deleted, Err(TxnFailure::Unavailable(_))));
+    assert_matches!(deleted, Err(TxnFailure::Unavailable(_)));
     assert!(matches!(kept, Err(TxnFailure::Unavailable(_))), "the key was there all the time: {kept:?}");
     let (deleted, kept) = tokio::join!(machine.txn(delete("a")), machine.txn(keeps("a")));
     assert_eq!(deleted.unwrap().revision.get(), 3);
@@ -158,7 +159,7 @@ async fn a_view_opened_beside_a_batch_that_fails_shows_what_was_there_before() {
             hold.release();
             view
         });
-        assert!(matches!(written, Err(TxnFailure::Unavailable(_))), "{written:?}");
+        assert_matches!(written, Err(TxnFailure::Unavailable(_)));
         machine.engine.heal();
         // The same numbers again, with other contents: what the view fetches must not be mistaken for them.
         machine.put("a", "other").await;

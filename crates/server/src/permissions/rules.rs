@@ -155,6 +155,8 @@ impl Keys {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -214,9 +216,9 @@ mod tests {
         assert!(one.read.hold(&range("a", "")) && one.write.are_none() && !one.admin);
         assert!(other.write.hold(&range("b", "")) && other.read.are_none() && other.admin);
         assert_eq!(other, nameless);
-        assert!(matches!(Rules::parse("[one]").unwrap().of(Some("two")), Access::Nothing));
+        assert_matches!(Rules::parse("[one]").unwrap().of(Some("two")), Access::Nothing);
         // Nobody can be everybody by a certificate with that name.
-        assert!(matches!(Rules::parse("[one]").unwrap().of(Some("*")), Access::Nothing));
+        assert_matches!(Rules::parse("[one]").unwrap().of(Some("*")), Access::Nothing);
     }
 
     #[test]

@@ -92,6 +92,8 @@ pub fn hub_of(keys: &UserKeys) -> Arc<Hub> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use base::{ManualClock, SeededRandom, Shutdown, Supervisor};
     use engine::MemoryEngine;
     use engine::fault::{FaultEngine, FaultRates, ReadFault};
@@ -135,7 +137,7 @@ mod tests {
         engine.script_reads([ReadFault::Corrupt]);
         assert_eq!(history.look_up(&events).await, None);
         engine.inject(FaultRates { read_unavailable: 1000, ..FaultRates::default() }, 1);
-        assert!(matches!(history.look_up(&events).await, Some(HistoryError::Unavailable(_))));
+        assert_matches!(history.look_up(&events).await, Some(HistoryError::Unavailable(_)));
     }
 
     #[tokio::test]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::Duration;
 
 use base::Clock;
@@ -75,6 +76,6 @@ async fn each_problem_is_told_with_its_record_before_the_report_counts_them() {
     });
     let problems: Vec<_> = problems.collect();
     assert!(problems.contains(&("damaged", record)), "{problems:?}");
-    assert!(matches!(told.last(), Some(Told::Report(report)) if report.problems == problems.len() as u64));
+    assert_matches!(told.last(), Some(Told::Report(report)) if report.problems == problems.len() as u64);
     server.stop().await;
 }

@@ -1,5 +1,6 @@
 //! Clients that ask, and have no room for the answers: HTTP/2 lets them say so.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -232,7 +233,7 @@ async fn cancel_until_cut_off(server: &TestServer, address: SocketAddr) {
         }
         narrow.send(RST_STREAM, 0, stream, &[0, 0, 0, 8]).await;
     }
-    assert!(matches!(asked_at, Some(256 | 257)), "{asked_at:?}");
+    assert_matches!(asked_at, Some(256 | 257));
     tokio::time::timeout(PATIENCE, narrow.ended()).await.unwrap();
     assert!(server.get("/metrics").await.1.contains("orlop_client_connections_cut_total 1\n"));
 }

@@ -1,5 +1,6 @@
 mod progress;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -351,7 +352,7 @@ fn what_many_events_replaced_is_not_asked_for_again_when_it_cannot_be_read() {
     store.commit(&[vec![("a", false), ("b", false)]]);
     store.past.is_out_of_reach.store(true, Ordering::Relaxed);
     let update = pin!(session.next()).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(matches!(update, Poll::Ready(Err(HistoryError::Unavailable(_)))));
+    assert_matches!(update, Poll::Ready(Err(HistoryError::Unavailable(_))));
 }
 
 #[test]

@@ -19,6 +19,7 @@ impl<F: Read + Write + Seek> Read for WrittenAgain<F> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::{BufReader, Cursor};
 
     use backup::{Head, ReadError, Reader, Writer};
@@ -75,7 +76,7 @@ mod tests {
                 end => break end,
             }
         };
-        assert!(matches!(end, Err(ReadError::CutOff { .. })), "{end:?}");
+        assert_matches!(end, Err(ReadError::CutOff { .. }));
         let len = reader.left().len as usize;
         drop(reader);
         assert!(len > 100_000 && file.durable[..len] == content[..len]);

@@ -262,6 +262,8 @@ impl Drop for Calls {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures_util::{FutureExt, StreamExt};
     use tonic::Code;
 
@@ -339,10 +341,10 @@ mod tests {
         next(&mut calls).await;
         let in_queue = waiting(&queue, 1).remove(0);
         drop((calls, unanswered));
-        assert!(matches!(gone.await, Err(Unsent::Perhaps(_))));
-        assert!(matches!(in_queue.await, Err(Unsent::Certainly(_))));
+        assert_matches!(gone.await, Err(Unsent::Perhaps(_)));
+        assert_matches!(in_queue.await, Err(Unsent::Certainly(_)));
         let late = Queue(queue).send(PATH, HeaderMap::new(), Bytes::new(), place_in(&Room::new())).await;
-        assert!(matches!(late, Err(Unsent::Certainly(_))));
+        assert_matches!(late, Err(Unsent::Certainly(_)));
     }
 
     #[tokio::test]
@@ -354,6 +356,6 @@ mod tests {
         for _ in 0..2 {
             assert!(calls.next().now_or_never().is_none(), "there is nothing to send");
         }
-        assert!(matches!(sending.await, Err(Unsent::Certainly(_))));
+        assert_matches!(sending.await, Err(Unsent::Certainly(_)));
     }
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::watcher::HANDED_MAX;
 
@@ -108,7 +110,7 @@ fn a_watcher_that_turns_out_to_have_missed_events_reads_them_before_the_answer()
     session.watch(request("a", "b", None)).unwrap();
     (0..=HANDED_MAX).for_each(|_| store.put("a"));
     session.request_progress();
-    assert!(matches!(poll(&mut session), Some(Update::Events { events, .. }) if events.len() == HANDED_MAX));
+    assert_matches!(poll(&mut session), Some(Update::Events { events, .. }) if events.len() == HANDED_MAX);
     assert_eq!(line(poll(&mut session)), "0 [put a@514<513] 514");
     assert_eq!(line(poll(&mut session)), "progress -1 514");
 }
