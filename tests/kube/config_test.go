@@ -24,7 +24,7 @@ func configMapsAndSecretsKeepTheirBytes(s *suite) {
 	}
 	largest := bytes.Repeat(everyByte, corev1.MaxSecretSize/len(everyByte))
 	secret := &corev1.Secret{
-		ObjectMeta: metav1.ObjectMeta{Name: "largest"}, Data: map[string][]byte{"bytes": largest},
+		Name: "largest", Data: map[string][]byte{"bytes": largest},
 	}
 	_, err := secrets.Create(ctx, secret, metav1.CreateOptions{})
 	s.must(err)
@@ -35,8 +35,8 @@ func configMapsAndSecretsKeepTheirBytes(s *suite) {
 	}
 
 	first := &corev1.ConfigMap{
-		ObjectMeta: metav1.ObjectMeta{Name: "versions"},
-		Data:       map[string]string{"empty": "", "text": "löwe\n"}, BinaryData: map[string][]byte{"bin": everyByte},
+		Name: "versions",
+		Data: map[string]string{"empty": "", "text": "löwe\n"}, BinaryData: map[string][]byte{"bin": everyByte},
 	}
 	old, err := maps.Create(ctx, first, metav1.CreateOptions{})
 	s.must(err)
@@ -80,7 +80,7 @@ func concurrentUpdatesLoseNothing(s *suite) {
 	ns, ctx := s.namespace("counter"), s.Context()
 	maps := s.Client.CoreV1().ConfigMaps(ns)
 	counter := &corev1.ConfigMap{
-		ObjectMeta: metav1.ObjectMeta{Name: "counter"}, Data: map[string]string{"count": "0"},
+		Name: "counter", Data: map[string]string{"count": "0"},
 	}
 	_, err := maps.Create(ctx, counter, metav1.CreateOptions{})
 	s.must(err)
@@ -127,7 +127,7 @@ func oversizedObjectIsRefusedWithTheReason(s *suite) {
 	ns := s.namespace("oversized")
 	pods := s.Client.CoreV1().Pods(ns)
 	pod := &corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Name: "oversized"},
+		Name: "oversized",
 		Spec: corev1.PodSpec{Containers: []corev1.Container{{
 			Name: "main", Image: "example.invalid/app:1", Command: []string{strings.Repeat("x", size)},
 		}}},

@@ -16,7 +16,7 @@ func (s *suite) createEvent(ns, name string) *corev1.Event {
 	s.Helper()
 	now := metav1.Now()
 	event, err := s.Client.CoreV1().Events(ns).Create(s.Context(), &corev1.Event{
-		ObjectMeta:     metav1.ObjectMeta{Name: name},
+		Name:           name,
 		InvolvedObject: corev1.ObjectReference{Kind: "Namespace", Name: ns, Namespace: ns},
 		Reason:         "Test", Message: "about " + name, Type: corev1.EventTypeNormal,
 		FirstTimestamp: now, LastTimestamp: now, Count: 1,

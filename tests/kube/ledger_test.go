@@ -34,7 +34,7 @@ type record struct {
 func (r *record) apply(ctx context.Context, maps clientv1.ConfigMapInterface, kind watch.EventType) error {
 	step := strconv.Itoa(len(r.changes))
 	r.pending = &change{kind: kind, version: unknownVersion, step: step}
-	object := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: r.name}, Data: map[string]string{"step": step}}
+	object := &corev1.ConfigMap{Name: r.name, Data: map[string]string{"step": step}}
 	var err error
 	switch kind {
 	case watch.Added:

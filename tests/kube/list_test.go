@@ -83,8 +83,8 @@ func (s *suite) createMany(ns string) {
 
 func listed(i int) *corev1.ConfigMap {
 	return &corev1.ConfigMap{
-		ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprintf(listObjectFmt, i)},
-		Data:       map[string]string{"number": fmt.Sprint(i)},
+		Name: fmt.Sprintf(listObjectFmt, i),
+		Data: map[string]string{"number": fmt.Sprint(i)},
 	}
 }
 

@@ -159,7 +159,7 @@ func (s *suite) kubectl(stdin string, args ...string) string {
 // namespace makes a namespace that is ready for pods.
 func (s *suite) namespace(name string) string {
 	s.Helper()
-	namespace := &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}
+	namespace := &corev1.Namespace{Name: name}
 	_, err := s.Client.CoreV1().Namespaces().Create(s.Context(), namespace, metav1.CreateOptions{})
 	s.must(err)
 	s.eventually("namespace "+name+" has its default service account", func(ctx context.Context) error {

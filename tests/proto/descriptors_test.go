@@ -211,13 +211,13 @@ func TestTheComparisonFindsEveryKindOfDeviation(t *testing.T) {
 			"etcdserverpb.ResponseHeader.raft_term: missing"},
 		{"extra", func(s *descriptorpb.FileDescriptorSet) {
 			extra := proto.CloneOf(header(s).Field[0])
-			extra.Name, extra.JsonName, extra.Number = proto.String("extra"), nil, proto.Int32(5)
+			extra.Name, extra.JsonName, extra.Number = new("extra"), nil, proto.Int32(5)
 			header(s).Field = append(header(s).Field, extra)
 		}, "etcdserverpb.ResponseHeader.extra: etcd has no such thing"},
 		{"enum value", func(s *descriptorpb.FileDescriptorSet) { rpc(s).EnumType[0].Value[2].Number = proto.Int32(7) },
 			"etcdserverpb.AlarmType.CORRUPT: etcd has: value 2"},
 		{"streaming", func(s *descriptorpb.FileDescriptorSet) {
-			rpc(s).Service[0].Method[1].ServerStreaming = proto.Bool(false)
+			rpc(s).Service[0].Method[1].ServerStreaming = new(false)
 		}, "etcdserverpb.KV.RangeStream: etcd has: method"},
 		{"method", func(s *descriptorpb.FileDescriptorSet) {
 			rpc(s).Service[0].Method = rpc(s).Service[0].Method[:5]

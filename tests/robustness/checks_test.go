@@ -103,14 +103,14 @@ func eventsOf(at time.Duration, events ...model.WatchEvent) []report.ClientRepor
 
 func deletion(revision int64) model.WatchEvent {
 	event := model.Event{Type: model.DeleteOperation, Key: "a"}
-	return model.WatchEvent{PersistedEvent: model.PersistedEvent{Event: event, Revision: revision}}
+	return model.WatchEvent{Event: event, Revision: revision}
 }
 
 func TestAnEventWithoutThePreviousValueIsFound(t *testing.T) {
 	event := deletion(3)
 	requireTold(t, checkPreviousValues(eventsOf(0, event)), "without the previous value")
 	event.PrevValue = &model.ValueRevision{ModRevision: 2}
-	created := model.WatchEvent{PersistedEvent: model.PersistedEvent{IsCreate: true}}
+	created := model.WatchEvent{IsCreate: true}
 	if err := checkPreviousValues(eventsOf(0, event, created)); err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func TestAnEventWithoutThePreviousValueIsFound(t *testing.T) {
 func TestAKeyThatOutlivesItsLeaseOrGoesTooEarlyIsFound(t *testing.T) {
 	log := exampleLog(t)
 	granted := operation(model.EtcdRequest{Type: model.LeaseGrant, LeaseGrant: &model.LeaseGrantRequest{LeaseID: 7}},
-		model.MaybeEtcdResponse{EtcdResponse: model.EtcdResponse{Revision: 1}})
+		model.MaybeEtcdResponse{Revision: 1})
 	granted.Call = int64(time.Second)
 	seenAt := func(at time.Duration) []report.ClientReport {
 		return append(reportOf(granted), eventsOf(at, deletion(3))...)
@@ -142,7 +142,7 @@ func deleteOf(key string, response model.MaybeEtcdResponse) porcupine.Operation 
 // deleted is the answer that a key was deleted at this revision.
 func deleted(revision int64) model.MaybeEtcdResponse {
 	results := []model.EtcdOperationResult{{Deleted: 1}}
-	return model.MaybeEtcdResponse{EtcdResponse: model.EtcdResponse{Revision: revision, Txn: &model.TxnResponse{Results: results}}}
+	return model.MaybeEtcdResponse{Revision: revision, Txn: &model.TxnResponse{Results: results}}
 }
 
 func TestADeletionThatNobodyHasAskedForIsFound(t *testing.T) {

@@ -136,12 +136,10 @@ func (l *load) loop(work func(*client.RecordingClient, *rand.Rand)) {
 		return
 	}
 	random := rand.New(rand.NewSource(l.random.Int63()))
-	l.running.Add(1)
-	go func() {
-		defer l.running.Done()
+	l.running.Go(func() {
 		defer c.Close()
 		work(c, random)
-	}()
+	})
 }
 
 // pause waits, and says whether there is more to do afterwards.

@@ -49,8 +49,8 @@ func TestAPartOfARevisionThatWasRewrittenIsFound(t *testing.T) {
 func TestHistoriesAreClosedUpAsTheLogIsAndKeptAsTheyWere(t *testing.T) {
 	numbers := numbersOf(NewRevisionLog().after(t, sideBySide))
 	seen := eventsOf(0, model.WatchEvent{
-		PersistedEvent: model.PersistedEvent{Revision: 6},
-		PrevValue:      &model.ValueRevision{ModRevision: 5},
+		Revision:  6,
+		PrevValue: &model.ValueRevision{ModRevision: 5},
 	})
 	told := append(reportOf(putOf("a", "2", 5)), seen...)
 	placed := numbers.reports(told)

@@ -1,7 +1,6 @@
 package badinput
 
 import (
-	"context"
 	"fmt"
 	"net"
 	"strings"
@@ -217,8 +216,7 @@ func TestAClientThatDoesNotReadDoesNotStopOthers(t *testing.T) {
 		s.mustPut(fmt.Sprintf("big%d", i), strings.Repeat("x", 1<<20))
 	}
 	for range 8 {
-		ctx, cancel := context.WithCancel(context.Background())
-		defer cancel()
+		ctx := t.Context()
 		stream, err := s.kv.RangeStream(ctx, &pb.RangeRequest{Key: []byte("big"), RangeEnd: []byte("bih")})
 		if err != nil {
 			t.Fatal(err)

@@ -69,7 +69,7 @@ func TestVerboseReadinessListsEtcdsChecks(t *testing.T) {
 	p := start(t)
 	for _, path := range []string{"/livez?verbose", "/readyz?verbose"} {
 		lines := strings.Split(p.orlop.page(t, http.MethodGet, path).body, "\n")
-		for _, line := range strings.Split(p.etcd.page(t, http.MethodGet, path).body, "\n") {
+		for line := range strings.SplitSeq(p.etcd.page(t, http.MethodGet, path).body, "\n") {
 			if !slices.Contains(lines, line) {
 				t.Errorf("%s lacks %q: %q", path, line, lines)
 			}
@@ -183,7 +183,7 @@ func TestMetricsHaveEtcdsNames(t *testing.T) {
 // parseMetrics returns the last value of each name.
 func parseMetrics(text string) map[string]string {
 	values := map[string]string{}
-	for _, line := range strings.Split(text, "\n") {
+	for line := range strings.SplitSeq(text, "\n") {
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}

@@ -160,8 +160,7 @@ func TestTheWatchOfAResource(t *testing.T) {
 	p := start(t)
 	p.put.ok(put("/registry/pods/a", "1"))
 	for _, s := range []*side{p.etcd, p.orlop} {
-		ctx, cancel := context.WithCancel(context.Background())
-		defer cancel()
+		ctx := t.Context()
 		client := s.kubernetes(t)
 		events := client.Watch(clientv3.WithRequireLeader(ctx), "/registry/pods/",
 			clientv3.WithPrefix(), clientv3.WithRev(2), clientv3.WithPrevKV(), clientv3.WithProgressNotify())

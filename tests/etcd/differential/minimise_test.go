@@ -99,7 +99,7 @@ func TestWhatDoesNotMatterIsLeftOut(t *testing.T) {
 }
 
 func TestAStreamIsReadAsItWasWritten(t *testing.T) {
-	run := &Run{state: state{revision: 40, compacted: 7}}
+	run := &Run{revision: 40, compacted: 7}
 	generator := NewGenerator(1, run)
 	var ops []Operation
 	kinds := map[Kind]bool{}

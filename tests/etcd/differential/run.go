@@ -47,12 +47,10 @@ type Run struct {
 func Start(t *testing.T, setup Setup) *Run {
 	t.Helper()
 	r := &Run{
-		pair: startPair(t, setup),
-		state: state{
-			revision: 1, forgetful: setup.Forgetful, isSplit: setup.Splits != "", compactions: map[int64]bool{},
-			shortLeases: map[int64]bool{}, watches: map[int]map[int64]*watcher{},
-			ghosts: map[int]map[int64]bool{}, alarms: map[pb.AlarmType]bool{},
-		},
+		pair:     startPair(t, setup),
+		revision: 1, forgetful: setup.Forgetful, isSplit: setup.Splits != "", compactions: map[int64]bool{},
+		shortLeases: map[int64]bool{}, watches: map[int]map[int64]*watcher{},
+		ghosts: map[int]map[int64]bool{}, alarms: map[pb.AlarmType]bool{},
 	}
 	if d := r.openTails(); d != nil {
 		t.Fatalf("watching two new stores: %v", d)
@@ -156,8 +154,7 @@ func (r *Run) learn(op Operation, response proto.Message) {
 func compare(what string, etcd, orlop outcome) *Difference {
 	d := &Difference{What: what, Etcd: etcd.String(), Orlop: orlop.String()}
 	for _, o := range []outcome{etcd, orlop} {
-		var b breach
-		if errors.As(o.err, &b) {
+		if b, ok := errors.AsType[breach](o.err); ok {
 			d.What = "a promise"
 			d.Orlop += "\n(" + b.Error() + ")"
 			return d

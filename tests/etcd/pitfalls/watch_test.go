@@ -2,6 +2,7 @@ package pitfalls
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 	"sync"
 	"testing"
@@ -290,9 +291,7 @@ func TestPitfall11AWatchThatResumesAfterACrashGoesOnWhereItWas(t *testing.T) {
 					killed = true
 				}
 			}
-			for revision, name := range <-done {
-				acknowledged[revision] = name
-			}
+			maps.Copy(acknowledged, <-done)
 			s.Restart()
 			s.reconnect()
 		}

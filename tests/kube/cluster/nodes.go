@@ -89,9 +89,7 @@ func (n *Nodes) register(ctx context.Context, name string) error {
 		corev1.ResourceMemory: resource.MustParse("16Gi"),
 		corev1.ResourcePods:   resource.MustParse("110"),
 	}
-	node := &corev1.Node{ObjectMeta: metav1.ObjectMeta{
-		Name: name, Labels: map[string]string{corev1.LabelHostname: name},
-	}}
+	node := &corev1.Node{Name: name, Labels: map[string]string{corev1.LabelHostname: name}}
 	node, err := n.client.CoreV1().Nodes().Create(ctx, node, metav1.CreateOptions{})
 	if err != nil {
 		return err
@@ -134,7 +132,7 @@ func (n *Nodes) renew(ctx context.Context, name string) {
 	missing := err != nil
 	now, seconds := metav1.NowMicro(), int32(nodeLeaseSeconds)
 	if missing {
-		lease = &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: name}}
+		lease = &coordinationv1.Lease{Name: name}
 	}
 	lease.Spec = coordinationv1.LeaseSpec{HolderIdentity: &name, LeaseDurationSeconds: &seconds, RenewTime: &now}
 	if missing {

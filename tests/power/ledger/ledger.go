@@ -241,7 +241,7 @@ func (w *Write) effects(state map[string]KV, revision int64) []Event {
 	}
 	var events []Event
 	gone := func(key string) {
-		events = append(events, Event{KV: KV{Key: key, Mod: revision}, IsDelete: true})
+		events = append(events, Event{Key: key, Mod: revision, IsDelete: true})
 	}
 	for _, put := range w.Puts {
 		kv := KV{Key: put.Key, Value: put.Value, Create: revision, Mod: revision, Version: 1, LeaseID: put.LeaseID}

@@ -161,9 +161,7 @@ func (d *Disk) SyncAll() {
 			node.dir.fsync()
 			return
 		}
-		for number, versions := range node.file.lost {
-			node.file.dirty[number] = versions
-		}
+		maps.Copy(node.file.dirty, node.file.lost)
 		clear(node.file.lost)
 		node.file.fsync()
 	})

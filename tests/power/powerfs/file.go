@@ -144,9 +144,7 @@ func (f *file) fsync() {
 
 // failFsync gives up what was to be written, as Linux does after an error of the disk.
 func (f *file) failFsync() {
-	for number, versions := range f.dirty {
-		f.lost[number] = versions
-	}
+	maps.Copy(f.lost, f.dirty)
 	clear(f.dirty)
 }
 

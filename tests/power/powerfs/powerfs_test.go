@@ -84,7 +84,7 @@ func (m *mounted) after(fate Fate, seed uint64, name string) string {
 	m.Helper()
 	next := m.disk.after(fate, seed)
 	node := next.root
-	for _, part := range bytes.Split([]byte(name), []byte("/")) {
+	for part := range bytes.SplitSeq([]byte(name), []byte("/")) {
 		if node = node.dir.now[string(part)]; node == nil {
 			return "(none)"
 		}

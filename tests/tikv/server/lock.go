@@ -46,8 +46,7 @@ func (s *store) KvCheckTxnStatus(
 // timeToLive is the TTL of the lock on the key, in milliseconds. Only the error of a read that meets the lock has it.
 func (c *cluster) timeToLive(key []byte) uint64 {
 	_, err := c.client.MvccStore.Get(key, math.MaxUint64-1, kvrpcpb.IsolationLevel_SI, nil)
-	var locked *testutils.ErrLocked
-	if errors.As(err, &locked) {
+	if locked, ok := errors.AsType[*testutils.ErrLocked](err); ok {
 		return locked.TTL
 	}
 	return 0

@@ -213,14 +213,12 @@ func (s *Server) scheme() string {
 }
 
 func (s *Server) run(serve func() error) {
-	s.serving.Add(1)
-	go func() {
-		defer s.serving.Done()
+	s.serving.Go(func() {
 		if err := serve(); err != nil {
 			select {
 			case s.failed <- err:
 			default: // Only the first counts.
 			}
 		}
-	}()
+	})
 }

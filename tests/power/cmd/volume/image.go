@@ -38,11 +38,9 @@ func serveImage(dir string, size int, within *limits) (*powerfs.Mounted, error) 
 		OnAdd: func(ctx context.Context) {
 			root.AddChild(imageName, root.NewPersistentInode(ctx, &image{bytes: bytes, limits: within}, fs.StableAttr{}), false)
 		},
-		MountOptions: fuse.MountOptions{
-			MaxWrite: operationBytes, MaxBackground: queueDepth,
-			// Without it the loop device would wait for each operation before the next.
-			ExtraCapabilities: fuse.CAP_ASYNC_DIO,
-		},
+		MaxWrite: operationBytes, MaxBackground: queueDepth,
+		// Without it the loop device would wait for each operation before the next.
+		ExtraCapabilities: fuse.CAP_ASYNC_DIO,
 	})
 }
 
