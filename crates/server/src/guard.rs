@@ -13,6 +13,7 @@
 //! calls these are cannot be seen from here, so all count, and after some thousand the client is asked to connect anew.
 
 pub(crate) mod frames;
+mod preface;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -25,6 +26,7 @@ use base::{Clock, Shutdown};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use frames::{Direction, Frame, Frames};
+use preface::FirstBytes;
 
 /// etcd's `--grpc-keepalive-min-time` by default.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -54,7 +56,7 @@ impl Conduct {
         Arc::new(Conduct { worn_out, spoke: AtomicBool::new(false), offence: OnceLock::new() })
     }
 
-    /// Whether the client has sent anything.
+    /// Whether the client has sent anything but a part of HTTP/2's preface.
     pub(crate) fn has_spoken(&self) -> bool {
         self.spoke.load(Ordering::Relaxed)
     }
@@ -70,6 +72,7 @@ pub(crate) struct FrameGuard<S> {
     stream: S,
     clock: Arc<dyn Clock>,
     conduct: Arc<Conduct>,
+    first_bytes: FirstBytes,
     inbound: Frames,
     outbound: Frames,
     last_ping: Option<Duration>,
@@ -95,6 +98,7 @@ impl<S> FrameGuard<S> {
             stream,
             clock,
             conduct,
+            first_bytes: FirstBytes::default(),
             inbound: Frames::new(Direction::FromClient),
             outbound: Frames::new(Direction::FromServer),
             last_ping: None,
@@ -174,7 +178,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for FrameGuard<S> {
     ) -> Poll<io::Result<()>> {
         let guard = self.get_mut();
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut guard.stream).poll_read(context, buffer))?;
+        ready!(guard.first_bytes.poll_read(&mut guard.stream, context, buffer))?;
         Poll::Ready(guard.received(buffer.filled().get(before..).unwrap_or_default()).map_err(|offence| {
             io::Error::new(io::ErrorKind::ConnectionAborted, *guard.conduct.offence.get_or_init(|| offence))
         }))

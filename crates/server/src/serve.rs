@@ -45,7 +45,7 @@ const RESET_STREAMS_PENDING_MAX: usize = 4096;
 /// As Go's servers do, so that the connections of machines that vanished end within minutes.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 const TCP_KEEPALIVE_PROBES: u32 = 9;
-/// Until when a connection has to say its first word.
+/// Until when a connection has to have sent the preface of HTTP/2, or the head of its next request of HTTP/1.
 const FIRST_WORD_TIME_MAX: Duration = Duration::from_secs(30);
 /// How often a connection is looked at for a client that stands still.
 const LOOK_INTERVAL: Duration = Duration::from_secs(15);
@@ -242,7 +242,6 @@ impl Connection {
         let mut goodbye = shutdown.child();
         let conduct = Conduct::new(goodbye.clone());
         let stream = FrameGuard::new(stream, clock.clone(), conduct.clone(), guarded);
-        let greeted_until = clock.now() + FIRST_WORD_TIME_MAX;
         let (stream, mut outbox) = outbox(stream);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
@@ -255,6 +254,9 @@ impl Connection {
         };
         let failed = |error: StdError| match conduct.offence() {
             Some(offence) => cut_off(offence),
+            None if !conduct.has_spoken() && error.downcast_ref().is_some_and(hyper::Error::is_timeout) => {
+                cut_off("it has said nothing");
+            }
             // Usually a client that did not say goodbye.
             None => debug!(%peer, error, "a connection ended"),
         };
@@ -273,9 +275,6 @@ impl Connection {
                 () = clock.sleep_until(next_look) => {
                     let now = clock.now();
                     next_look = now + LOOK_INTERVAL;
-                    if now >= greeted_until && !conduct.has_spoken() {
-                        return cut_off("it has said nothing");
-                    }
                     if caller.as_ref().is_some_and(|caller| caller.stalls.are_there(now)) {
                         return cut_off("it takes no answers");
                     }
@@ -367,7 +366,8 @@ fn connection_builder(config: &Config, serves: Serves, executor: InlineExecutor)
         Serves::Everything | Serves::Observation => (config.keepalive_interval, config.keepalive_timeout),
     };
     let mut builder = Builder::new(executor);
-    builder.http1().timer(TokioTimer::new());
+    // Every connection counts as one of HTTP/1 until it has sent the preface of HTTP/2.
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(FIRST_WORD_TIME_MAX);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -1,3 +1,5 @@
+use super::preface::PREFACE;
+
 /// Whose frames they are: a client's begin with the connection preface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
@@ -42,7 +44,6 @@ enum Position {
     Lost,
 }
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADER_LEN: usize = 9;
 const TYPE_DATA: u8 = 0;
 const TYPE_HEADERS: u8 = 1;

@@ -1,10 +1,11 @@
 use base::ManualClock;
+use futures_util::FutureExt;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
+use super::preface::PREFACE;
 use super::*;
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const PING: &[u8] = b"\x00\x00\x08\x06\x00\x00\x00\x00\x00pingping";
 const PING_ACK: &[u8] = b"\x00\x00\x08\x06\x01\x00\x00\x00\x00pingping";
 const HEADERS: &[u8] = b"\x00\x00\x02\x01\x04\x00\x00\x00\x01hh";
@@ -87,6 +88,24 @@ async fn what_is_no_http2_passes_untouched() {
         send(&mut client, &mut guard, PING).await;
         answer(&mut guard).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn what_only_begins_like_the_preface_passes_once_that_is_clear() {
+    let (mut client, mut guard, _clock) = connection();
+    client.write_all(b"PR").await.unwrap();
+    assert!(guard.read_u8().now_or_never().is_none());
+    client.write_all(b"O").await.unwrap();
+    for byte in b"PRO" {
+        assert_eq!(guard.read_u8().await.unwrap(), *byte);
+    }
+
+    let (mut client, mut guard, _clock) = connection();
+    client.write_all(b"PRI").await.unwrap();
+    drop(client);
+    let mut all = Vec::new();
+    guard.read_to_end(&mut all).await.unwrap();
+    assert_eq!(all, b"PRI");
 }
 
 proptest! {

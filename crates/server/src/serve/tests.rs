@@ -18,6 +18,8 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use proto::service::kv_server::Kv;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
 use tokio::runtime::Builder;
+use tokio::task::coop::unconstrained;
+use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
@@ -75,7 +77,7 @@ pub(crate) async fn server(clock: ManualClock) -> Server {
     server_in(world, Settings::new(KeySpace::new("").unwrap())).await
 }
 
-async fn server_in(world: World, settings: Settings) -> Server {
+pub(crate) async fn server_in(world: World, settings: Settings) -> Server {
     let store = Store::open(world.clone(), settings).await.unwrap();
     let World { engine, clock, random, supervisor } = world;
     let mut registry = Registry::default();
@@ -199,6 +201,39 @@ async fn a_call_that_has_arrived_when_the_server_stops_is_not_cut_off() {
     client.write_all(b"\0\0\x03\x01\x05\0\0\0\x01\x82\x84\x86").await.unwrap();
     clock.advance(DRAIN_LOOK_INTERVAL);
     assert!(serving.as_mut().now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn a_preface_may_come_in_pieces() {
+    const SETTINGS: u8 = 4;
+    for piece_len in 1..PREFACE.len() {
+        let (mut client, pipe) = duplex(PIPE_BYTES);
+        let mut serving = Box::pin(serve(server(ManualClock::default()).await, pipe, Shutdown::new()));
+        for piece in PREFACE.chunks(piece_len) {
+            client.write_all(piece).await.unwrap();
+            assert!(unconstrained(serving.as_mut()).now_or_never().is_none(), "pieces of {piece_len}");
+        }
+        let mut head = [0; 9];
+        tokio::select! {
+            () = serving => panic!("pieces of {piece_len}: the connection has ended"),
+            read = client.read_exact(&mut head) => read.unwrap(),
+        };
+        assert_eq!(head[3], SETTINGS, "pieces of {piece_len}");
+    }
+}
+
+/// The library has the time of the runtime.
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_says_nothing_is_cut_off_and_one_that_idles_is_not() {
+    for (said, is_cut_off) in [(&PREFACE[..0], true), (&PREFACE[..23], true), (PREFACE, false)] {
+        let (server, (mut client, pipe)) = (server(ManualClock::default()).await, duplex(PIPE_BYTES));
+        let cut = server.shared.backend.metrics.clients.cut_connections.clone();
+        client.write_all(said).await.unwrap();
+        let mut serving = Box::pin(serve(server, pipe, Shutdown::new()));
+        assert!(timeout(FIRST_WORD_TIME_MAX - Duration::from_secs(1), serving.as_mut()).await.is_err());
+        let has_ended = timeout(FIRST_WORD_TIME_MAX, serving).await.is_ok();
+        assert_eq!((has_ended, cut.get()), (is_cut_off, is_cut_off.into()));
+    }
 }
 
 #[tokio::test]

@@ -77,23 +77,6 @@ async fn who_takes_nothing_of_an_answer_for_a_minute_is_cut_off() {
 }
 
 #[tokio::test]
-async fn a_connection_that_says_nothing_is_cut_off_and_one_that_idles_is_not() {
-    let server = TestServer::start().await;
-    server.put("a", "its connection idles from now on").await;
-    let mut silent = TcpStream::connect(server.address).await.unwrap();
-    let mut read = [0; 1];
-    let ended = tokio::spawn(async move { silent.read(&mut read).await });
-    eventually(async || {
-        server.clock.advance(LOOK_INTERVAL);
-        (cut(&server).await == 1).then_some(())
-    })
-    .await;
-    assert_eq!(ended.await.unwrap().unwrap(), 0);
-    server.put("a", "others go on").await;
-    server.stop().await;
-}
-
-#[tokio::test]
 async fn connections_beyond_the_limit_are_closed_at_once() {
     // One is the test's own.
     let server = TestServer::start_with(limited(|limits| limits.connections_per_client_max = 3)).await;
