@@ -5,8 +5,8 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
-use tonic_prost::{ProstCodec, ProstDecoder};
+use tonic::codec::{BufferSettings, Codec};
+use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
 /// What a call's buffers have room for before they grow. Most of Kubernetes' writes fit, and the allocator has pieces of this
 /// size at hand; tonic's own 8 KiB for each direction cost a call more than decoding it.
@@ -52,32 +52,14 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = SizedEncoder<T>;
+    type Encoder = ProstEncoder<T>;
     type Decoder = ProstDecoder<U>;
 
-    fn encoder(&mut self) -> SizedEncoder<T> {
-        SizedEncoder(PhantomData)
+    fn encoder(&mut self) -> ProstEncoder<T> {
+        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES))
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
         ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES))
-    }
-}
-
-/// Writes a message into room that was made for it: a list would else be copied each time its buffer is full.
-#[derive(Debug, Clone)]
-pub struct SizedEncoder<T>(PhantomData<T>);
-
-impl<T: Message> Encoder for SizedEncoder<T> {
-    type Item = T;
-    type Error = Status;
-
-    fn encode(&mut self, item: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.reserve(item.encoded_len());
-        item.encode(buffer).map_err(|error| Status::internal(format!("could not encode the answer: {error}")))
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::Full;
-use prometheus_client::encoding::text;
+use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 use tonic::body::Body;
 use tracing::{error, warn};
@@ -18,7 +18,6 @@ use tracing::{error, warn};
 use crate::backend::Backend;
 use crate::clients::{Caller, head_bytes};
 use crate::grpc::{Offered, Pieces};
-use crate::metrics::classic;
 use crate::observe::page::{MetricsPage, StatePage};
 use crate::observe::ui::Ui;
 use crate::version;
@@ -28,7 +27,6 @@ use query::Query;
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const CLASSIC_METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Everything that is reached by plain HTTP.
 pub(crate) struct Http {
@@ -178,10 +176,10 @@ impl Http {
         let is_open = accepted.any(|kinds| kinds.contains("application/openmetrics-text"));
         let now = self.backend.clock.now();
         let (kind, text) = match is_open {
-            true => (OPEN_METRICS, self.open_metrics.text(now, || self.write_metrics())),
+            true => (OPEN_METRICS, self.open_metrics.text(now, || self.write_metrics(text::encode))),
             false => {
-                let write = || self.write_metrics().map(|metrics| classic(&metrics));
-                (CLASSIC_METRICS, self.classic_metrics.text(now, write))
+                let write = || self.write_metrics(prometheus_text::encode);
+                (prometheus_text::CONTENT_TYPE, self.classic_metrics.text(now, write))
             }
         };
         match text {
@@ -193,11 +191,11 @@ impl Http {
         }
     }
 
-    fn write_metrics(&self) -> Result<String, fmt::Error> {
+    fn write_metrics(&self, encode: fn(&mut String, &Registry) -> fmt::Result) -> Result<String, fmt::Error> {
         self.backend.metrics.server.refresh(&self.backend);
         self.backend.metrics.fleet.refresh(&self.backend);
         let mut metrics = String::new();
-        text::encode(&mut metrics, &self.registry)?;
+        encode(&mut metrics, &self.registry)?;
         Ok(metrics)
     }
 }

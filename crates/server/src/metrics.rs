@@ -16,7 +16,6 @@ mod runtime;
 mod scrub;
 mod silence;
 mod store;
-mod text;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -39,7 +38,6 @@ pub(crate) use maintenance::MaintenanceMetrics;
 pub(crate) use published::{CountingFollower, PublishedMetrics};
 pub use reference::metrics_page;
 pub(crate) use scrub::ScrubMetrics;
-pub(crate) use text::classic;
 
 /// The server's metrics. Cheap to clone; all clones count together.
 #[derive(Clone, Debug)]

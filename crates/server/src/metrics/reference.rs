@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use prometheus_client::encoding::text;
+use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
 
-use super::{Metrics, classic};
+use super::Metrics;
 
 const HEAD: &str = "\
 # Metrics
@@ -53,8 +53,8 @@ pub fn metrics_page() -> String {
     metrics.server.show_all();
     metrics.fleet.show_all();
     let mut shown = String::new();
-    text::encode(&mut shown, &registry).expect("writing to memory does not fail");
-    let entries = entries(&classic(&shown));
+    prometheus_text::encode(&mut shown, &registry).expect("writing to memory does not fail");
+    let entries = entries(&shown);
     let mut page = HEAD.to_owned();
     for (title, is_in) in [
         ("As etcd and Go's gRPC have them", is_etcds as fn(&str) -> bool),
