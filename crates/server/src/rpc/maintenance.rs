@@ -127,6 +127,8 @@ impl Maintenance for MaintenanceService {
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         self.0.access(request.extensions()).administer()?;
         let _turn = self.0.begin_list(request.extensions(), false).await?;
+        // How long it has waited is up to the client.
+        self.0.access(request.extensions()).administer()?;
         let begun = self.0.clock.now();
         ask_for_alarms(&self.0).await;
         let hash = hash::of_everything(&self.0).await.map_err(failure::read)?;
@@ -141,6 +143,8 @@ impl Maintenance for MaintenanceService {
             revision => ReadRevision::At(Revision::new(revision)),
         };
         let _turn = self.0.begin_list(request.extensions(), false).await?;
+        // How long it has waited is up to the client.
+        self.0.access(request.extensions()).administer()?;
         let begun = self.0.clock.now();
         let hash = hash::of_keys(&self.0, at).await.map_err(failure::read)?;
         self.0.metrics.maintenance.hash_keys_secs.observe(self.0.clock.now().saturating_sub(begun));

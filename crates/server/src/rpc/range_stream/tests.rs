@@ -9,8 +9,9 @@ use layout::KeySpace;
 use model::{DeleteOp, Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, ReadRevision, Revision, Txn};
 use partition::{Authority, Confirmed, NotConfirmed, Presence, Settings, Store, World};
 use prometheus_client::registry::Registry;
-use proto::etcdserverpb::RangeRequest;
+use proto::etcdserverpb::{HashKvRequest, HashRequest, RangeRequest};
 use proto::service::kv_server::Kv;
+use proto::service::maintenance_server::Maintenance;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::coop::unconstrained;
 use tonic::Request;
@@ -22,6 +23,7 @@ use crate::config::{ClientLimits, Config};
 use crate::metrics::Metrics;
 use crate::permissions::Permissions;
 use crate::rpc::kv::KvService;
+use crate::rpc::maintenance::MaintenanceService;
 use crate::server::{Parts, Server};
 use crate::watch::PartitionHistory;
 
@@ -307,7 +309,7 @@ async fn streams_take_turns_for_their_pieces_and_leave_half_of_their_clients_roo
 async fn a_read_whose_permission_is_withdrawn_while_it_waits_for_its_turn_is_refused() {
     let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::default()));
     let (file, supervisor) = (dir.path().join("permissions.toml"), Supervisor::new(Shutdown::new()));
-    std::fs::write(&file, "['*']\nread = ['']").unwrap();
+    std::fs::write(&file, "['*']\nread = ['']\nadmin = true").unwrap();
     let permissions = Permissions::open(file.clone(), clock.clone(), &supervisor).await.unwrap();
     let (engine, random) = (Arc::new(MemoryEngine::new()), Arc::new(SeededRandom::new(1)));
     let world = World { engine, clock: clock.clone(), random, supervisor: supervisor.clone() };
@@ -316,21 +318,26 @@ async fn a_read_whose_permission_is_withdrawn_while_it_waits_for_its_turn_is_ref
     let seat = Clients::new(ClientLimits::default()).connect("192.0.2.1".parse().unwrap()).unwrap();
     let (caller, mut extensions) = (Caller::new(seat, None), Extensions::new());
     extensions.insert(caller.clone());
-    let take = || unconstrained(caller.begin_list(true, clock.as_ref())).now_or_never()?.ok();
-    let turns = Vec::from_iter(std::iter::from_fn(take));
+    let take = |is_page| unconstrained(caller.begin_list(is_page, clock.as_ref())).now_or_never()?.ok();
+    let turns = Vec::from_iter(std::iter::from_fn(|| take(true).or_else(|| take(false))));
 
     let page = RangeRequest { key: "a".into(), range_end: "z".into(), limit: 1, ..RangeRequest::default() };
     let service = KvService(backend.clone());
     let range = service.answer_range(Request::from_parts(MetadataMap::new(), extensions.clone(), page));
+    let maintenance = MaintenanceService(backend.clone());
+    let hash = maintenance.hash(Request::from_parts(MetadataMap::new(), extensions.clone(), HashRequest {}));
+    let of_keys = Request::from_parts(MetadataMap::new(), extensions.clone(), HashKvRequest::default());
     let mut stream = pieces(backend, extensions, RangeOp::of(KeyRange::all()), false);
     let withdraw = async {
         std::fs::write(&file, "['*']\nread = ['/public/']").unwrap();
         permissions.follow_again(clock.clone(), &supervisor).await;
         drop(turns);
     };
-    let (range, piece, ()) = tokio::join!(biased; range, stream.next(), withdraw);
-    let refusals = [range.err(), piece.unwrap().err()].map(|refusal| refusal.map(|status| status.code()));
-    assert_eq!(refusals, [Some(tonic::Code::PermissionDenied); 2]);
+    let (range, piece, hash, of_keys, ()) =
+        tokio::join!(biased; range, stream.next(), hash, maintenance.hash_kv(of_keys), withdraw);
+    let refusals = [range.err(), piece.unwrap().err(), hash.err(), of_keys.err()];
+    let codes = refusals.map(|refusal| refusal.map(|status| status.code()));
+    assert_eq!(codes, [Some(tonic::Code::PermissionDenied); 4]);
 }
 
 #[tokio::test]
