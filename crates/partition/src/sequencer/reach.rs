@@ -1,6 +1,7 @@
 //! Which logs a sequencer writes, and how it gets hold of them.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -56,10 +57,11 @@ impl Sequencer {
         }
         loop {
             let (places, count) = self.shared.look_up(|map| (touched_by(&commands, map), map.count()));
+            let (wanted, in_hand) = (places.iter().filter_map(|&place| logs.at(place)), AtomicUsize::new(0));
             let held = tokio::select! {
                 biased;
-                held = hold_all(places.iter().filter_map(|&place| logs.at(place)).collect()) => held,
-                () = self.waits_in_vain(&commands, &places) => {
+                held = hold_all(wanted.collect(), &in_hand) => held,
+                () = self.waits_in_vain(&commands, &places, &in_hand) => {
                     self.sift(&mut commands, &mut Vec::new());
                     continue;
                 }
@@ -78,13 +80,13 @@ impl Sequencer {
         }
     }
 
-    /// Completes when a command was given up, or one of these logs is out of reach. A batch that is stuck holds its log for as long as a
-    /// region is down, and nobody writes to those that are held while that one is waited for.
-    async fn waits_in_vain(&self, commands: &[Command], places: &BTreeSet<usize>) {
+    /// Completes when a command was given up, or one of these logs behind those `in_hand` is out of reach. A batch that is stuck holds its
+    /// log for as long as a region is down, and nobody writes to those that are held while that one is waited for.
+    async fn waits_in_vain(&self, commands: &[Command], places: &BTreeSet<usize>, in_hand: &AtomicUsize) {
         loop {
             self.shared.clock.sleep(LOOK_AGAIN_AFTER).await;
-            if commands.iter().any(Command::is_abandoned) || places.iter().any(|&at| self.cannot_be_held(at))
-            {
+            let mut wanted = places.iter().skip(in_hand.load(Ordering::Relaxed));
+            if commands.iter().any(Command::is_abandoned) || wanted.any(|&at| self.cannot_be_held(at)) {
                 return;
             }
         }
@@ -166,8 +168,8 @@ impl Sequencer {
     }
 }
 
-/// Holds all of these logs; none when the partition of one is stranded.
-async fn hold_all(logs: Vec<SharedLog>) -> Option<Vec<HeldLog>> {
+/// Holds all of these logs, and counts those that are `in_hand`; none when the partition of one is stranded.
+async fn hold_all(logs: Vec<SharedLog>, in_hand: &AtomicUsize) -> Option<Vec<HeldLog>> {
     // Before any other one is fetched from its owner in vain.
     if logs.iter().any(SharedLog::is_stranded) {
         return None;
@@ -179,6 +181,7 @@ async fn hold_all(logs: Vec<SharedLog>) -> Option<Vec<HeldLog>> {
         // In their order, so that two who hold several never wait for each other.
         for log in together {
             held.push(log.hold(WantedFor::Several).await?);
+            in_hand.store(held.len(), Ordering::Relaxed);
         }
     }
     Some(held)

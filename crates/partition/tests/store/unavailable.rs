@@ -197,6 +197,24 @@ async fn nor_is_anybody_held_up_by_one_that_waits_for_a_log_with_a_batch_that_is
     }
 }
 
+/// Else it would begin anew twice a second, and never have all of many busy logs.
+#[tokio::test]
+async fn who_has_a_log_of_which_only_old_slots_are_there_keeps_it_while_it_waits_for_the_next() {
+    let (machine, clock) = machine().await;
+    let [old, newer] = [Slot(0), Slot(1)].map(|slot| space().log_key(PartitionId::at(0), slot));
+    machine.engine.take_down([KeySpan { start: old.clone(), end: Some(newer) }]);
+    machine.engine.get_impatiently(&[old]).await.unwrap_err();
+    let slow = machine.engine.hold_next_commit();
+    let (mut before, mut across) = (pin!(machine.put("z", "0")), pin!(machine.txn(both("a", "z"))));
+    let mut behind = pin!(machine.put("a", "2"));
+    assert!(waits(&mut before).await && waits(&mut across).await && waits(&mut behind).await);
+    clock.advance(SECOND);
+    assert!(waits(&mut across).await);
+    slow.release();
+    assert_eq!(behind.await.get(), 4);
+    assert_eq!(across.await.unwrap().revision.get(), 3);
+}
+
 #[tokio::test]
 async fn a_lease_keeps_its_keys_there_and_fails_nobody_who_shares_the_batch() {
     let machine = machine_with_leased(["b", "z"]).await;
