@@ -75,6 +75,8 @@ impl Default for AtOnce {
 }
 
 impl AtOnce {
+    pub(super) const ONE: AtOnce = AtOnce(1);
+
     pub(super) fn keys(&self) -> usize {
         self.0
     }

@@ -7,12 +7,13 @@ use std::mem::size_of;
 use bytes::Bytes;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
+use tonic::{Response, Status};
 
 use super::copy::{Source, behind, next};
 use super::failure::BackupFailure;
 use super::file::{Begun, Target};
 use super::previous::Previous;
-use crate::commands::ask::in_time;
+use crate::commands::ask::{AtOnce, NoAnswer, in_time};
 use crate::commands::bar::Bar;
 
 /// Keys are listed until they take so much memory. No list is left waiting while their values are asked for: a server cuts
@@ -53,7 +54,11 @@ impl Source {
                     begun.key(listed, target)?;
                 } else {
                     if values.len() == 0 {
-                        values = self.values(rest, at).await?.into_iter();
+                        let range = |request| {
+                            let mut kv = self.kv.clone();
+                            async move { kv.range(request).await }
+                        };
+                        values = values_of(rest, at, &mut self.at_once, range).await?.into_iter();
                     }
                     begun.key(&values.next().ok_or(BackupFailure::Early)?, target)?;
                 }
@@ -79,39 +84,84 @@ impl Source {
         }
         Err(BackupFailure::Early)
     }
+}
 
-    /// The first of these keys that changed, with their values: as many as one answer may have.
-    async fn values(
-        &mut self,
-        listed: &[KeyValue],
-        Between { since, revision }: Between,
-    ) -> Result<Vec<KeyValue>, BackupFailure> {
-        loop {
-            let changed = listed.iter().filter(|key| key.mod_revision > since);
-            let changed: Vec<&KeyValue> = changed.take(self.at_once.keys()).collect();
-            let (Some(first), Some(last)) = (changed.first(), changed.last()) else { return Ok(Vec::new()) };
-            // A single key is named once: two of the longest are more than a server takes.
-            let range_end = if changed.len() > 1 { engine::successor(&last.key) } else { Bytes::new() };
-            let request = RangeRequest {
-                key: first.key.clone(),
-                range_end,
-                min_mod_revision: since + 1,
-                revision,
-                ..RangeRequest::default()
-            };
-            let kvs = match in_time(self.kv.range(request)).await {
-                Ok(answer) => answer.into_inner().kvs,
-                Err(why) if self.at_once.is_too_many(&why) => continue,
-                Err(why) => return Err(why.into()),
-            };
-            self.at_once.answered(&kvs);
-            let is_listed = |(sent, listed): (&KeyValue, &&KeyValue)| {
-                (&sent.key, sent.mod_revision) == (&listed.key, listed.mod_revision)
-            };
-            return match kvs.len() == changed.len() && kvs.iter().zip(&changed).all(is_listed) {
-                true => Ok(kvs),
-                false => Err(BackupFailure::Refused("values of other keys than it has listed")),
-            };
-        }
+/// The first of the `listed` keys that changed, with their values: as many as one answer of `range` may have.
+async fn values_of<F: Future<Output = Result<Response<RangeResponse>, Status>>>(
+    listed: &[KeyValue],
+    Between { since, revision }: Between,
+    at_once: &mut AtOnce,
+    mut range: impl FnMut(RangeRequest) -> F,
+) -> Result<Vec<KeyValue>, BackupFailure> {
+    loop {
+        let changed = listed.iter().filter(|key| key.mod_revision > since);
+        let changed: Vec<&KeyValue> = changed.take(at_once.keys()).collect();
+        let (Some(first), Some(last)) = (changed.first(), changed.last()) else { return Ok(Vec::new()) };
+        // A single key is named once: two of the longest are more than a server takes.
+        let range_end = if changed.len() > 1 { engine::successor(&last.key) } else { Bytes::new() };
+        let request = RangeRequest {
+            key: first.key.clone(),
+            range_end,
+            min_mod_revision: since + 1,
+            revision,
+            ..RangeRequest::default()
+        };
+        let kvs = match in_time(range(request)).await {
+            Ok(answer) => answer.into_inner().kvs,
+            // The server may be passing over deleted keys between them. For a single one it need not.
+            Err(NoAnswer::Silent(_)) if changed.len() > 1 => {
+                *at_once = AtOnce::ONE;
+                continue;
+            }
+            Err(why) if at_once.is_too_many(&why) => continue,
+            Err(why) => return Err(why.into()),
+        };
+        at_once.answered(&kvs);
+        let is_listed = |(sent, listed): (&KeyValue, &&KeyValue)| {
+            (&sent.key, sent.mod_revision) == (&listed.key, listed.mod_revision)
+        };
+        return match kvs.len() == changed.len() && kvs.iter().zip(&changed).all(is_listed) {
+            true => Ok(kvs),
+            false => Err(BackupFailure::Refused("values of other keys than it has listed")),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    const AT: Between = Between { since: 5, revision: 9 };
+
+    fn changed(key: &'static str) -> KeyValue {
+        KeyValue { key: key.into(), mod_revision: AT.revision, ..KeyValue::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keys_between_which_the_server_searches_too_long_are_asked_for_singly() {
+        let listed = [changed("a"), changed("z")];
+        let range = async |request: RangeRequest| {
+            if !request.range_end.is_empty() {
+                pending::<()>().await;
+            }
+            let kvs = listed.iter().filter(|kv| kv.key == request.key).cloned().collect();
+            Ok(Response::new(RangeResponse { kvs, ..RangeResponse::default() }))
+        };
+        let at_once = &mut AtOnce::default();
+        assert_eq!(values_of(&listed, AT, at_once, range).await.unwrap(), listed[..1]);
+        assert_eq!(values_of(&listed[1..], AT, at_once, range).await.unwrap(), listed[1..]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_tells_no_single_key_either_is_given_up() {
+        let (listed, mut asked) = ([changed("a"), changed("z")], 0);
+        let range = |_| {
+            asked += 1;
+            pending()
+        };
+        assert!(values_of(&listed, AT, &mut AtOnce::default(), range).await.is_err());
+        assert_eq!(asked, 2);
     }
 }
