@@ -16,8 +16,8 @@ use super::OutputFormat;
 use super::splits::SplitArguments;
 use super::store::StoreArguments;
 use crate::console;
-pub(super) use failure::MAY_BE_STORE;
 use failure::{ImportCommandFailure, LoadFailure};
+pub(super) use failure::{MAY_BE_STORE, RUN_AGAIN};
 use load::{Loaded, Survey};
 use progress::Progress;
 

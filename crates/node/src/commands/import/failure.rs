@@ -80,7 +80,7 @@ pub(crate) enum ImportCommandFailure {
         source: ImportFailure,
     },
     /// The place could not be looked at or claimed: a server would found an empty store there.
-    #[error("{source}; nothing was imported to {place}: run this again, and start no server there before")]
+    #[error("{source}; nothing was imported to {place}: {RUN_AGAIN}")]
     NotBegun {
         /// What to call the place.
         place: String,
@@ -107,6 +107,9 @@ pub(crate) enum ImportCommandFailure {
         source: ImportFailure,
     },
 }
+
+/// What to do about a place of which no claim is known. The engine may have taken one, and lost its answer.
+pub(in crate::commands) const RUN_AGAIN: &str = "run this again, and start no server there before. If the place is then found to be begun, delete it, or on TiKV take another --key-prefix";
 
 /// What to do about a place that may have become a store.
 pub(in crate::commands) const MAY_BE_STORE: &str = "`orlop check` says whether it is one. If it is not finished, delete it, or on TiKV take another --key-prefix";
