@@ -1,5 +1,5 @@
 //! What Kubernetes stores under a key, as far as it can be read without knowing the kind: the envelope of its protobuf
-//! encoding and the metadata that every object has, or JSON.
+//! encoding and the metadata that every object has, or JSON; also where that is compressed.
 //!
 //! It is for people who look at a store. It must never depend on any other crate here, and nothing that a server does
 //! may depend on it. Any bytes are read without trust.
@@ -7,6 +7,7 @@
 //! The numbers of fields are those of Kubernetes' own `generated.proto` of `runtime.Unknown` and `meta.v1.ObjectMeta`,
 //! which it never changes.
 
+mod compressed;
 mod node;
 mod protobuf;
 #[cfg(test)]
@@ -21,6 +22,13 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 /// What `value` holds, for people: always a map, whose `encoding` says how it was read.
 pub fn describe(value: &[u8]) -> Node {
+    match value.strip_prefix(compressed::FRAME) {
+        Some(frame) => compressed::describe(frame),
+        None => uncompressed(value),
+    }
+}
+
+fn uncompressed(value: &[u8]) -> Node {
     if let Some(envelope) = value.strip_prefix(MAGIC) {
         return protobuf::describe(envelope);
     }

@@ -1,8 +1,14 @@
 #![allow(clippy::unwrap_used, reason = "a test whose equipment breaks has failed")]
 
+use std::io::Read;
+
+use flate2::Compression;
+use flate2::read::DeflateEncoder;
 use proptest::prelude::*;
+use proptest::sample::select;
 use prost::Message;
 
+use crate::compressed::FRAME;
 use crate::protobuf::{Envelope, Object, ObjectMeta, OwnerReference, Time, TypeMeta, time_text};
 use crate::{MAGIC, describe};
 
@@ -112,6 +118,45 @@ fn what_is_not_protobuf_is_told_as_what_it_is() {
     }
 }
 
+/// A frame with a body of DEFLATE, which says that its value has this length.
+fn deflated(length: usize, value: &[u8]) -> Vec<u8> {
+    let mut frame = [FRAME, b"\x01crc."].concat();
+    prost::encoding::encode_varint(length as u64, &mut frame);
+    DeflateEncoder::new(value, Compression::fast()).read_to_end(&mut frame).unwrap();
+    frame
+}
+
+#[test]
+fn of_a_compressed_object_no_more_is_told_than_of_another() {
+    let object = stored(ObjectMeta { name: "secret".to_owned(), ..ObjectMeta::default() });
+    let told = describe(&object).to_yaml();
+    assert_eq!(
+        describe(&deflated(object.len(), &object)).to_yaml(),
+        format!("{told}compression: \"deflate\"\n")
+    );
+    assert_eq!(
+        describe(&[FRAME, b"\0crc.", &object].concat()).to_yaml(),
+        format!("{told}compression: \"stored\"\n")
+    );
+}
+
+#[test]
+fn of_a_frame_that_cannot_be_read_nothing_is_told() {
+    let (large, whole) = (vec![b'x'; 2 << 20], deflated(5, b"hello"));
+    for (frame, algorithm) in [
+        (&deflated(4, b"hello")[..], "deflate"),
+        (&deflated(6, b"hello"), "deflate"),
+        (&deflated(large.len(), &large), "deflate"),
+        (&whole[..whole.len() - 3], "deflate"),
+        (b"\0k8s\x02crc.hello", "unknown"),
+        (b"\0k8s\0", "unknown"),
+    ] {
+        let expected =
+            format!("encoding: \"kubernetes compressed, cannot be read\"\ncompression: \"{algorithm}\"\n");
+        assert_eq!(describe(frame).to_yaml(), expected);
+    }
+}
+
 #[test]
 fn times_are_those_of_the_calendar() {
     for (seconds, expected) in [
@@ -130,8 +175,8 @@ fn times_are_those_of_the_calendar() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_described(value: Vec<u8>, is_object: bool) {
-        let value = if is_object { [MAGIC, &value].concat() } else { value };
+    fn any_bytes_are_described(value: Vec<u8>, start in select(vec![&b""[..], MAGIC, b"\0k8s\x01"])) {
+        let value = [start, &value].concat();
         let json = describe(&value).to_json();
         prop_assert!(serde_json::from_str::<serde_json::Value>(&json).is_ok(), "{json}");
         prop_assert!(describe(&value).to_yaml().starts_with("encoding: "));
