@@ -67,13 +67,13 @@ pub(crate) fn create(key: Bytes, value: Bytes, lease: i64) -> TxnRequest {
     }
 }
 
-/// kube-apiserver's update: put if the revision is still the one that was read, else read.
+/// kube-apiserver's update: put if the revision is still the one that was read, else read (1.38 does not).
 pub(crate) fn update(key: Bytes, value: Bytes, revision: i64) -> TxnRequest {
     let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
     conditional(key, revision, Request::RequestPut(put))
 }
 
-/// kube-apiserver's deletion: delete if the revision is still the one that was read, else read.
+/// kube-apiserver's deletion: delete if the revision is still the one that was read, else read (1.38 does not).
 pub(crate) fn delete(key: Bytes, revision: i64) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     conditional(key, revision, Request::RequestDeleteRange(delete))

@@ -9,6 +9,7 @@ mod history;
 mod latency;
 mod objects;
 mod pods;
+mod probes;
 mod raw;
 mod scattered;
 mod sizes;
@@ -171,7 +172,7 @@ const QUICK: [&str; 11] = [
     "list",
     "stream",
     "count",
-    "probe",
+    "probe/16c",
     "watch/100",
 ];
 
@@ -243,7 +244,7 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     );
     let rows = ["kubebrain/insert", "kubebrain/insert-read", "kubebrain/delete"];
     add("kubebrain", "the runs of KubeBrain's published table", &rows, 512, Play::KubeBrain);
-    let about = "lists of all pods: in pages, streamed, counted, and under 2,000 updates a second";
+    let about = "lists of all pods: in pages, streamed, counted, probed, and under 2,000 updates a second";
     add("pods", about, &pods::ROWS, 2048, Play::Pods);
     let about = "from a write to the last watcher of its prefix";
     for fan_out @ (row, ..) in watches::ROWS {

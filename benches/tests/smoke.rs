@@ -81,7 +81,7 @@ async fn the_floor_and_orlop_are_measured_side_by_side_and_compared_with_an_earl
     assert_eq!(json["missing"], Value::Array(Vec::new()));
     let measured = json["measurements"].as_array().unwrap();
     let of = |system: &str| measured.iter().filter(|one| one["system"] == system).collect::<Vec<_>>();
-    assert_eq!((of("floor").len(), of("orlop").len()), (8, 14), "{json}");
+    assert_eq!((of("floor").len(), of("orlop").len()), (8, 15), "{json}");
     for one in measured {
         assert!(one["ops"].as_u64().unwrap() > 0, "{one}");
         assert!(one["p50_us"].as_u64() <= one["p999_us"].as_u64(), "{one}");

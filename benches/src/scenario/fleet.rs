@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::Stage;
 use super::objects::{MANY, Objects, Reads, creating, reading};
-use super::pods::probing;
+use super::probes::probing;
 use crate::connection::{Connection, Endpoint, Error, Link};
 use crate::drive::Pace;
 use crate::requests::PODS;

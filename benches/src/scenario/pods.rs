@@ -8,21 +8,16 @@ use std::time::Duration;
 use base::{Clock, SystemClock};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-    WatchResponse,
-};
-use tokio::sync::Mutex;
+use proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use tokio::task::LocalSet;
 
-use super::Stage;
 use super::objects::{Objects, fill, updating, updating_until};
-use crate::connection::{Endpoint, Error, Link, Stream};
+use super::{Stage, probes};
+use crate::connection::{Endpoint, Error, Link};
 use crate::drive::{Driven, Pace, Turn, drive};
-use crate::requests::{PODS, watch_of};
+use crate::requests::PODS;
 
-pub(super) const ROWS: [&str; 9] = [
+pub(super) const ROWS: [&str; 10] = [
     "list/alone",
     "stream/alone",
     "count/16c",
@@ -30,6 +25,7 @@ pub(super) const ROWS: [&str; 9] = [
     "update-2000/alone",
     "list/updates",
     "stream/updates",
+    probes::BESIDE_UPDATES_ROW,
     "range/10000",
     "range/updates",
 ];
@@ -49,7 +45,7 @@ pub(super) const PAGES: Listing = Listing::Pages(500);
 /// As kube-apiserver fills and checks its cache where it does not stream.
 pub(super) const LONG_PAGES: Listing = Listing::Pages(10_000);
 /// Clients that count or probe.
-const CALLERS: usize = 16;
+pub(super) const CALLERS: usize = 16;
 /// Updates a second of the pods while these are listed, and the clients for them.
 const UPDATES_PER_SEC: f64 = 2000.0;
 const UPDATE_CLIENTS: usize = 50;
@@ -75,7 +71,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
         stage.measure("count/16c", counting(&link, phase, pods)).await?;
     }
     if stage.wants("probe/16c") {
-        stage.measure("probe/16c", probing(&link, phase)).await?;
+        stage.measure("probe/16c", probes::probing(&link, phase)).await?;
     }
     let row = "update-2000/alone";
     if stage.wants(row) {
@@ -83,6 +79,9 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     }
     beside_updates(stage, "list/updates", PAGES, &objects, phase).await?;
     beside_updates(stage, "stream/updates", Listing::Stream, &objects, phase).await?;
+    if stage.wants(probes::BESIDE_UPDATES_ROW) {
+        probes::beside_updates(stage, &objects).await?;
+    }
     // Last: what an allocator has kept of one row hides the memory of the next.
     if stage.wants("range/10000") {
         stage.measure("range/10000", listing(&link, phase, LONG_PAGES, pods)).await?;
@@ -113,7 +112,7 @@ async fn read_once(stage: &Stage<'_>) -> Result<u64, Error> {
     tokio::time::timeout(stage.scale.row_time_max, objects_of(&stage.link, 0, PAGES)).await.unwrap_or(Ok(0))
 }
 
-fn update_pace(time: Duration) -> Pace {
+pub(super) fn update_pace(time: Duration) -> Pace {
     Pace { clients: UPDATE_CLIENTS, time, rate: Some(UPDATES_PER_SEC) }
 }
 
@@ -283,55 +282,4 @@ pub(super) fn counting(
         };
         drive(&link, Pace::full(CALLERS, time), operation).await
     }
-}
-
-/// What every consistent list from kube-apiserver's cache costs the store: a read that tells the newest revision, then
-/// a request to the watch for its progress.
-pub(super) fn probing(
-    link: &Rc<Link>,
-    time: Duration,
-) -> impl Future<Output = Result<Driven, Error>> + use<> {
-    let link = link.clone();
-    async move {
-        let mut streams = Vec::new();
-        for client in 0..CALLERS {
-            streams.push(Mutex::new(opened(&link, client).await?));
-        }
-        let streams = Rc::new(streams);
-        let operation = move |turn: Turn| {
-            let streams = streams.clone();
-            async move {
-                let request = RangeRequest { limit: 1, ..crate::requests::get("/registry/absent".into()) };
-                let answer: RangeResponse =
-                    turn.link.connection(turn.client)?.call(&turn.link.range, &request).await?;
-                let revision = answer.header.map_or(0, |header| header.revision);
-                let mut stream = streams.get(turn.client).ok_or("no stream")?.lock().await;
-                progressed(&mut stream, revision).await?;
-                Ok(Some(1))
-            }
-        };
-        drive(&link, Pace::full(CALLERS, time), operation).await
-    }
-}
-
-/// A watch of all pods that has begun.
-async fn opened(link: &Link, client: usize) -> Result<Stream, Error> {
-    let mut stream = link.connection(client)?.begin::<WatchRequest>(&link.watch, None).await?;
-    // As kube-apiserver's. kine tells no other watch of its progress.
-    let create = WatchCreateRequest { progress_notify: true, ..watch_of(PODS) };
-    stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })?;
-    stream.next::<WatchResponse>().await?;
-    Ok(stream)
-}
-
-/// Waits until the watch has come so far.
-async fn progressed(stream: &mut Stream, revision: i64) -> Result<(), Error> {
-    let ask = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
-    stream.send(&ask)?;
-    while let Some(response) = stream.next::<WatchResponse>().await? {
-        if response.header.is_some_and(|header| header.revision >= revision) {
-            return Ok(());
-        }
-    }
-    Err("a watch ended".into())
 }

@@ -4,7 +4,8 @@ use std::rc::Rc;
 
 use super::Stage;
 use super::objects::{MANY, Objects, Reads, creating, deleting, fill, reading, updating};
-use super::pods::{Listing, PAGES, counting, listing, probing};
+use super::pods::{Listing, PAGES, counting, listing};
+use super::probes::probing;
 use super::watches::{Written, watched};
 use crate::connection::Error;
 use crate::drive::Pace;

@@ -46,7 +46,7 @@ pub(super) const ROWS: [FanOut; 5] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Written {
     Creates,
-    /// Each with the value before it, as kube-apiserver asks.
+    /// Each with the value before it, as kube-apiserver asks before 1.38.
     Updates,
 }
 
