@@ -8,21 +8,16 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path"
 	"strings"
 	"testing"
 	"time"
 )
 
-const (
-	suitePackages = "./pkg/storage/etcd3/..."
-	// storePackage is the one of them whose tests start servers.
-	storePackage = "./pkg/storage/etcd3"
-	// The end of a failed test's output says why it failed; watch tests log every event.
-	outputMax = 64 << 10
-)
+// The end of a failed test's output says why it failed; watch tests log every event.
+const outputMax = 64 << 10
 
-// result is what came of the suite. Tests are named without their package, which is the same for all that start a
-// server.
+// result is what came of the suite. Tests are named behind their package, as in "etcd3.TestCreate".
 type result struct {
 	passed  int
 	failed  []string
@@ -45,7 +40,7 @@ type event struct {
 func (e event) name() string {
 	switch {
 	case e.Test != "":
-		return e.Test
+		return path.Base(e.Package) + "." + e.Test
 	case e.Package != "":
 		return e.Package
 	default:
@@ -56,11 +51,12 @@ func (e event) name() string {
 
 // runSuite runs the tests of these packages in the copy with the requirements that the release itself has, not those of a
 // workspace.
-func runSuite(t *testing.T, copied, packages string, environment map[string]string) *result {
+func runSuite(t *testing.T, copied string, packages []string, environment map[string]string) *result {
 	t.Helper()
 	begin := time.Now()
 	// Tests that may run beside others wait for most of their time. To vet them would take as long as to compile them.
-	command := exec.Command("go", "test", "-json", "-vet=off", "-count=1", "-p=1", "-parallel=8", "-timeout="+timeLimit(t).String(), packages)
+	flags := []string{"test", "-json", "-vet=off", "-count=1", "-p=1", "-parallel=8", "-timeout=" + timeLimit(t).String()}
+	command := exec.Command("go", append(flags, packages...)...)
 	command.Dir = copied
 	command.Env = append(os.Environ(), "GOWORK=off")
 	for name, value := range environment {

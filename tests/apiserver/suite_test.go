@@ -1,4 +1,5 @@
-// Package apiserver runs Kubernetes' own storage suite, the tests of k8s.io/apiserver/pkg/storage/etcd3, against Orlop.
+// Package apiserver runs Kubernetes' own storage suite against Orlop: the tests of k8s.io/apiserver/pkg/storage/etcd3, and those
+// of cacher/delegator, which has kube-apiserver's watch cache in front of the store.
 //
 // The suite starts its etcd in one package, etcd3/testserver. The test here takes the release that go.mod names out of
 // Go's module cache, puts the folder testserver of this module in the place of that package, and runs the suite as it
@@ -19,6 +20,9 @@ import (
 )
 
 const (
+	storePackage = "./pkg/storage/etcd3"
+	cachePackage = "./pkg/storage/cacher/delegator"
+
 	binaryVariable = "ORLOP_BIN"
 	fleetVariable  = "ORLOP_FLEET_BIN"
 	targetVariable = "ORLOP_TARGET_DIR"
@@ -35,31 +39,38 @@ const (
 // landmarks are tests of the suite that must have run, one for each part of the store. With the release they may have to
 // change, and then the reader learns that something moved.
 var landmarks = []string{
-	"TestCreate",
-	"TestGetListRecursivePrefix",
-	"TestGuaranteedUpdate",
-	"TestCreateWithTTL",
-	"TestWatch/ProgressNotify",
-	"TestWatch/RangeStream=true/WatchSemantics",
-	"TestCompact",
+	"etcd3.TestCreate",
+	"etcd3.TestGetListRecursivePrefix",
+	"etcd3.TestGuaranteedUpdate",
+	"etcd3.TestCreateWithTTL",
+	"etcd3.TestWatch/ProgressNotify",
+	"etcd3.TestWatch/RangeStream=true/WatchSemantics",
+	"etcd3.TestCompact",
+	"delegator.TestOptimisticConcurrency/ConsistentGetFromCache=true",
+	"delegator.TestCorrectness/ConsistentGetFromCache=true",
 }
 
-// notForEtcd are the cases for which the table of RunTestWatchResync expects nothing of etcd: it skips them whatever the server.
+// notForEtcd are skipped whatever the server: the table of RunTestWatchResync expects nothing of etcd for them, or that of
+// RunTestList nothing of the cache.
 var notForEtcd = []string{
-	"TestWatch/WatchResync/compact=0/allowWatchBookmarks=true,_sendInitialEvents=true,_RV=beforeResync",
-	"TestWatch/WatchResync/compact=0/allowWatchBookmarks=false,_sendInitialEvents=true,_RV=beforeResync",
-	"TestWatch/WatchResync/compact=0/indexed_field_selector,_allowWatchBookmarks=true,_sendInitialEvents=true,_RV=beforeResync",
+	"delegator.TestLists/ListFromCacheSnapshot=false/List/test_List_with_limit_at_resource_version_0",
+	"delegator.TestLists/ListFromCacheSnapshot=false/List/test_List_with_limit_at_resource_version_0_match=NotOlderThan",
+	"delegator.TestLists/ListFromCacheSnapshot=true/List/test_List_with_limit_at_resource_version_0",
+	"delegator.TestLists/ListFromCacheSnapshot=true/List/test_List_with_limit_at_resource_version_0_match=NotOlderThan",
+	"etcd3.TestWatch/WatchResync/compact=0/allowWatchBookmarks=true,_sendInitialEvents=true,_RV=beforeResync",
+	"etcd3.TestWatch/WatchResync/compact=0/allowWatchBookmarks=false,_sendInitialEvents=true,_RV=beforeResync",
+	"etcd3.TestWatch/WatchResync/compact=0/indexed_field_selector,_allowWatchBookmarks=true,_sendInitialEvents=true,_RV=beforeResync",
 }
 
 // TestStorageSuite runs the whole suite and fails with the output of every test that failed.
 func TestStorageSuite(t *testing.T) {
-	check(t, suitePackages, map[string]string{binaryVariable: program(t, binaryVariable)})
+	check(t, []string{storePackage + "/...", cachePackage}, map[string]string{binaryVariable: program(t, binaryVariable)})
 }
 
 // TestStorageSuiteOnAFleet runs it against two servers on TiKV, of which the one that is asked does not lead and owns
 // nothing, with the keys in several partitions.
 func TestStorageSuiteOnAFleet(t *testing.T) {
-	check(t, storePackage, map[string]string{
+	check(t, []string{storePackage, cachePackage}, map[string]string{
 		binaryVariable: program(t, fleetVariable),
 		"FLEET_ORLOP":  program(t, binaryVariable),
 		"FLEET_SPLITS": splits,
@@ -68,7 +79,7 @@ func TestStorageSuiteOnAFleet(t *testing.T) {
 	})
 }
 
-func check(t *testing.T, packages string, environment map[string]string) {
+func check(t *testing.T, packages []string, environment map[string]string) {
 	t.Helper()
 	copied := prepare(t)
 	run := runSuite(t, copied, packages, environment)

@@ -58,7 +58,7 @@ func RunEtcd(t T, tweaks ...func(*embed.Config)) *kubernetes.Client {
 		tweak(cfg)
 	}
 	if !cfg.ClientTLSInfo.Empty() {
-		t.Fatal("the test wants a server with TLS, which Orlop does not offer")
+		t.Fatal("the test wants a server with TLS, which is not set up here")
 	}
 	startServer(t, binary(t), arguments(cfg), cfg.ListenClientUrls[0], filepath.Join(cfg.Dir, "orlop.log"))
 	return connect(t, cfg.AdvertiseClientUrls[0])
