@@ -31,6 +31,12 @@ var patient = []struct{ file, hasty, patient string }{
 		hasty:   "time.After(150 * time.Millisecond)",
 		patient: "time.After(map[bool]time.Duration{true: time.Minute, false: 150 * time.Millisecond}[checkIndex < len(expectedEvents)])",
 	},
+	// Where an answer takes 100 ms the cache asks for progress again, and so may have come further than the list that it waited for.
+	{
+		file:    "pkg/storage/testing/store_tests.go",
+		hasty:   "assert.Equal(t, cacheSyncRV, rv)",
+		patient: "assert.LessOrEqual(t, cacheSyncRV, rv)",
+	},
 	// 22 writes and their events have 12.5 s.
 	{
 		file:    "pkg/storage/testing/watcher_tests.go",

@@ -1,5 +1,7 @@
 //! What a consistent list from kube-apiserver's cache costs the store, and since Kubernetes 1.38 a get: a read that tells the newest
 //! revision, then requests to a watch for its progress until that has come so far.
+//!
+//! Each probe asks at once, as for a resource that is read less than ten times a second: kube-apiserver asks no more often.
 
 use std::cell::Cell;
 use std::future::Future;

@@ -340,6 +340,14 @@ impl UserKeys {
         self.confirm_by_leader().await
     }
 
+    /// As [`UserKeys::confirm`], for who can do without: it ends where that fails, and a leader does not ask whether it still is one.
+    pub async fn catch_up(&self) {
+        let _ = match self.role.leads() {
+            true => self.arrived(self.shared.newest()).await,
+            false => self.confirm_by_leader().await,
+        };
+    }
+
     async fn confirm_by_leader(&self) -> Result<(), NotConfirmed> {
         let Confirmed { revision, compacted } = self.role.ask().await?;
         // Whoever was told of a compaction must find it here too.

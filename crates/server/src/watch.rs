@@ -4,6 +4,7 @@
 pub(crate) mod driver;
 mod history;
 mod permits;
+mod progress;
 mod requests;
 #[cfg(test)]
 mod tests;

@@ -491,3 +491,16 @@ async fn who_has_missed_a_change_stops_when_the_key_changes_again() {
         assert!(failure.task == INDEX_CHECK && failure.reason.contains("of the key k, "), "{failure}");
     }
 }
+
+#[tokio::test]
+async fn who_can_do_without_waits_for_what_the_leader_has_unless_none_is_known() {
+    let owner = Machine::start(retentive()).await;
+    let ((follower, _candidate), wire) = (owner.follower(2).await, Wire::from(&owner));
+    owner.put("a", "1").await;
+    assert!(follower.store.keys.catch_up().now_or_never().is_some());
+    ask(&follower, &owner);
+    let mut caught_up = Box::pin(follower.store.keys.catch_up());
+    assert!(caught_up.as_mut().now_or_never().is_none());
+    arrive(&follower.store.replica(), &wire).await;
+    assert!(caught_up.now_or_never().is_some());
+}

@@ -23,6 +23,7 @@ use crate::convert::to_proto;
 use crate::error::EtcdError;
 use crate::peer::Leaderless;
 use crate::watch::permits::Permits;
+use crate::watch::progress::{self, ProgressRequests};
 use crate::watch::requests::{Asked, Create, Requests};
 
 /// Why a range may not be watched, as etcd says it there.
@@ -42,6 +43,7 @@ pub(super) struct Driver {
     /// What they take up of what the client may have.
     places: HashMap<WatchId, Watcher>,
     permits: Permits,
+    progress: ProgressRequests,
     /// Responses that are ready to be sent: the fragments of one, or the answers to one request.
     outbound: VecDeque<WatchResponse>,
     /// Watchers that want large responses cut.
@@ -64,6 +66,8 @@ enum Wake {
     Request(Asked, Inbound),
     /// The client has closed its side, and may go on listening.
     NoMoreRequests,
+    /// A request for progress has waited enough.
+    Progress,
     /// Watchers that were told nothing are to be told how far they are.
     Tick,
 }
@@ -90,6 +94,7 @@ impl Driver {
             caller,
             places: HashMap::new(),
             permits,
+            progress: ProgressRequests::default(),
             outbound: VecDeque::new(),
             fragmenting: HashSet::new(),
             ended: false,
@@ -127,6 +132,12 @@ impl Driver {
                         tokio::task::coop::consume_budget().await;
                     }
                     Wake::NoMoreRequests => {}
+                    Wake::Progress => {
+                        self.session.request_progress();
+                        if self.progress.have_waited() {
+                            self.wait_for_progress();
+                        }
+                    }
                     Wake::Tick => {
                         self.session.tick();
                         self.waits.push(next_tick(&self.backend));
@@ -157,9 +168,18 @@ impl Driver {
                     self.outbound.push_back(WatchResponse { canceled: true, ..response });
                 }
             }
-            Asked::Progress => self.session.request_progress(),
+            Asked::Progress => {
+                if self.progress.arrive() {
+                    self.wait_for_progress();
+                }
+            }
             Asked::Nothing => {}
         }
+    }
+
+    /// Neither events nor further requests wait with it.
+    fn wait_for_progress(&mut self) {
+        self.waits.push(progress::wait(self.backend.clone()).map(|()| Wake::Progress).boxed());
     }
 
     fn create(&mut self, Create { request, start_revision, fragment, range_bytes }: Create) {
@@ -363,3 +383,6 @@ pub(crate) fn fragments(response: WatchResponse, bytes_max: usize) -> Vec<WatchR
     fragments.push(current);
     fragments
 }
+
+#[cfg(test)]
+mod tests;
