@@ -348,6 +348,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("rest", kept("rest").of_every_store()),
         ("every-goals", goals(&kept("every"))),
         ("further-goals", goals(&kept("further"))),
+        ("trained", goals(&kept("trained"))),
     ];
     let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench prints it: medians, with the least and the most.\n";
     have([
