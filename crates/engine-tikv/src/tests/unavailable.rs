@@ -404,6 +404,8 @@ async fn behind_a_batch_whose_time_is_over_pd_is_asked_who_leads() {
     asks_of("c", "o").await;
     let mutations = Mutations::of(&batch_of(&slot, &[(&key, "value")])).unwrap();
     let mut txn = engine.shared().begin(mutations, &slot).await.unwrap();
+    // Else a thread that is held up finds the answers at its first look, and is not late.
+    cluster.inject("KvPrewrite", "stall", &key, 1).await;
     txn.commit(std::future::ready(())).await.unwrap_err();
     assert!(asks_of("e", "q").await > 0);
 }
