@@ -17,7 +17,7 @@ use super::splits::SplitArguments;
 use super::store::StoreArguments;
 use crate::console;
 use failure::{ImportCommandFailure, LoadFailure};
-pub(super) use failure::{MAY_BE_STORE, RUN_AGAIN};
+pub(super) use failure::{MAY_BE_STORE, run_again};
 use load::{Loaded, Survey};
 use progress::Progress;
 

@@ -16,7 +16,7 @@ use thiserror::Error;
 
 use super::OutputFormat;
 use super::bar::Bar;
-use super::import::{MAY_BE_STORE, RUN_AGAIN};
+use super::import::{MAY_BE_STORE, run_again};
 use super::splits::SplitArguments;
 use super::store::{StoreArguments, StoreFailure};
 use crate::console;
@@ -94,7 +94,7 @@ enum RestoreFailure {
     Revision(i64),
     #[error("{place}: {source}")]
     Occupied { place: String, source: ImportFailure },
-    #[error("{source}; nothing was restored to {place}: {RUN_AGAIN}")]
+    #[error("{source}; nothing was restored to {place}: {}", run_again(source))]
     NotBegun { place: String, source: ImportFailure },
     #[error(
         "{source}; what is in {place} is not finished, and no server starts on it: delete it, or on TiKV take another \

@@ -80,7 +80,7 @@ pub(crate) enum ImportCommandFailure {
         source: ImportFailure,
     },
     /// The place could not be looked at or claimed: a server would found an empty store there.
-    #[error("{source}; nothing was imported to {place}: {RUN_AGAIN}")]
+    #[error("{source}; nothing was imported to {place}: {}", run_again(source))]
     NotBegun {
         /// What to call the place.
         place: String,
@@ -108,8 +108,17 @@ pub(crate) enum ImportCommandFailure {
     },
 }
 
-/// What to do about a place of which no claim is known. The engine may have taken one, and lost its answer.
-pub(in crate::commands) const RUN_AGAIN: &str = "run this again, and start no server there before. If the place is then found to be begun, delete it, or on TiKV take another --key-prefix";
+/// What to do about a place that could not be claimed for this reason.
+pub(in crate::commands) fn run_again(failure: &ImportFailure) -> &'static str {
+    match failure {
+        // The engine may have taken the claim.
+        ImportFailure::Write(engine::CommitError::Undetermined(_)) => {
+            "run this again, and start no server there before. If the place is then found to be begun, delete it, or on TiKV take \
+             another --key-prefix"
+        }
+        _ => "run this again, and start no server there before",
+    }
+}
 
 /// What to do about a place that may have become a store.
 pub(in crate::commands) const MAY_BE_STORE: &str = "`orlop check` says whether it is one. If it is not finished, delete it, or on TiKV take another --key-prefix";
