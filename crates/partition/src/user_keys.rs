@@ -341,7 +341,7 @@ impl UserKeys {
     }
 
     /// As [`UserKeys::confirm`], for who can do without: it ends where that fails, and a leader does not ask whether it still is one.
-    pub async fn catch_up(&self) {
+    pub async fn try_confirm(&self) {
         let _ = match self.role.leads() {
             true => self.arrived(self.shared.newest()).await,
             false => self.confirm_by_leader().await,

@@ -497,10 +497,10 @@ async fn who_can_do_without_waits_for_what_the_leader_has_unless_none_is_known()
     let owner = Machine::start(retentive()).await;
     let ((follower, _candidate), wire) = (owner.follower(2).await, Wire::from(&owner));
     owner.put("a", "1").await;
-    assert!(follower.store.keys.catch_up().now_or_never().is_some());
+    assert!(follower.store.keys.try_confirm().now_or_never().is_some());
     ask(&follower, &owner);
-    let mut caught_up = Box::pin(follower.store.keys.catch_up());
-    assert!(caught_up.as_mut().now_or_never().is_none());
+    let mut confirmed = Box::pin(follower.store.keys.try_confirm());
+    assert!(confirmed.as_mut().now_or_never().is_none());
     arrive(&follower.store.replica(), &wire).await;
-    assert!(caught_up.now_or_never().is_some());
+    assert!(confirmed.now_or_never().is_some());
 }

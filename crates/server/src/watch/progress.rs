@@ -37,5 +37,5 @@ impl ProgressRequests {
 /// Completes when this server's watchers were handed all that was acknowledged before, or that takes too long.
 pub(super) async fn wait(backend: Arc<Backend>) {
     let clock = backend.clock.as_ref();
-    before(clock, clock.now() + PROGRESS_WAIT_TIME_MAX, backend.store.keys.catch_up()).await;
+    before(clock, clock.now() + PROGRESS_WAIT_TIME_MAX, backend.store.keys.try_confirm()).await;
 }
