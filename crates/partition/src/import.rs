@@ -155,7 +155,8 @@ impl Import {
         match self.write(batch).await {
             Err(ImportFailure::Write(CommitError::Conflict { .. })) => {
                 // An offer whose outcome was unclear may have been taken: nobody else has this cluster id.
-                let is_ours = self.has(&key, &value).await.map_err(ImportFailure::Read)?;
+                let unknown = |failure: ReadFailure| CommitError::Undetermined(failure.to_string());
+                let is_ours = self.has(&key, &value).await.map_err(unknown).map_err(ImportFailure::Write)?;
                 if is_ours { Ok(()) } else { Err(ImportFailure::NotEmpty) }
             }
             done => done,

@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::sync::Arc;
 
 use base::SeededRandom;
-use engine::fault::{CommitFault, FaultEngine};
+use engine::fault::{CommitFault, FaultEngine, ReadFault};
 use engine::{CommitError, Engine, MemoryEngine};
 use layout::log::{Body, PartitionId, Slot};
 use model::{Change, ChangeKind, KeyMeta, KeyRange, LeaseId, RangeOp, ReadRevision, Revision};
@@ -193,6 +193,21 @@ async fn an_engine_that_goes_on_refusing_ends_an_import() {
     let refused = Import::begin(engine.clone(), &SeededRandom::new(5), space()).await.err();
     assert_matches!(refused, Some(ImportFailure::Write(CommitError::Unavailable(_))));
     assert_eq!(engine.counts().refused, 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_meets_one_that_may_be_its_own_is_not_said_to_have_failed() {
+    let (engine, random) = (Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new()))), SeededRandom::new(5));
+    engine.script_commits([CommitFault::UndeterminedApplied]);
+    let first_offer = engine.hold_next_commit();
+    let look_fails = async {
+        first_offer.reached().await;
+        engine.script_reads([ReadFault::Unavailable]);
+        first_offer.release();
+    };
+    let (begun, ()) = tokio::join!(Import::begin(engine.clone(), &random, space()), look_fails);
+    assert_matches!(begun.err(), Some(ImportFailure::Write(CommitError::Undetermined(_))));
+    assert_eq!(Import::begin(engine, &random, space()).await.err(), Some(ImportFailure::Unfinished));
 }
 
 #[tokio::test(start_paused = true)]
