@@ -82,7 +82,7 @@ impl Opening {
         }
     }
 
-    /// As [`Opening::settle`], in what clients have written to `range`, for `time_max` at most. What is left holds up who meets it
+    /// As [`Opening::settle`], in what clients have written to `range`, for `time_max` at most and [unless replaced](Opening::unless_replaced). What is left holds up who meets it
     /// until its time is over; to wait for a region that nobody leads would hold up everybody.
     pub(crate) async fn settle_keys(&self, range: &KeyRange, time_max: Duration) {
         let objects =
@@ -101,7 +101,7 @@ impl Opening {
 
     async fn settle_within(&self, span: Span, time_max: Duration) -> Result<(), String> {
         let clock = self.world.clock.as_ref();
-        let settled = before(clock, clock.now() + time_max, self.settle([span])).await;
+        let settled = before(clock, clock.now() + time_max, self.unless_replaced(self.settle([span]))).await;
         settled.ok_or("it takes too long")?.map_err(|failure| failure.to_string())
     }
 }

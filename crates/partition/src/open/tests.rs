@@ -2,7 +2,7 @@ mod succession;
 
 use std::assert_matches;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -56,6 +56,8 @@ struct Troubled {
     locks_to_come: watch::Sender<u32>,
     /// A lock holds up reads of the compacted revision until something is settled.
     is_compacted_locked: watch::Sender<bool>,
+    /// How often something was settled.
+    settled: AtomicUsize,
     /// It cannot be read at all.
     is_away: AtomicBool,
     /// Nobody is told the time while a test holds this.
@@ -168,6 +170,7 @@ impl Engine for Troubled {
     }
 
     async fn settle(&self, spans: &[KeySpan]) -> Result<(), ReadError> {
+        self.settled.fetch_add(1, Ordering::Relaxed);
         self.is_locked.send_replace(false);
         self.is_compacted_locked.send_replace(false);
         let is_settled = |key: &Bytes| {

@@ -273,6 +273,24 @@ async fn a_leader_that_may_have_been_replaced_clears_no_lock_to_take_a_partition
     }
 }
 
+/// They may be those of its successor's commits.
+#[tokio::test]
+async fn a_candidate_that_may_have_been_replaced_clears_no_lock_behind_its_takeovers() {
+    for (slept, settles) in [(Duration::ZERO, true), (2 * LEASE.length, false)] {
+        let engine = Arc::<Troubled>::default();
+        let _dead = leader_of(3, &engine).await;
+        let (_next, candidate, way) = follower(&engine, 1).await;
+        let sleeps = before_the_takeovers(&way, async {
+            let heartbeat = way.hold_next_commit();
+            engine.clock.advance(slept);
+            (heartbeat, engine.settled.load(Ordering::Relaxed))
+        });
+        let ((_heartbeat, before), _) =
+            tokio::join!(sleeps, engine.within(slept + 2 * LEASE.length, candidate.lead()));
+        assert_eq!(engine.settled.load(Ordering::Relaxed) > before, settles, "after {slept:?}");
+    }
+}
+
 #[tokio::test]
 async fn who_is_asked_to_stop_within_its_takeover_lets_nobody_wait_for_a_lease() {
     let (engine, stop) = (Arc::<Troubled>::default(), Shutdown::new());
