@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::{File, Fs, LockError};
@@ -118,6 +118,8 @@ const GIVE_BACK_STEP_BYTES: u64 = 1 << 20;
 
 impl RealFile {
     pub(super) fn new(file: fs::File) -> RealFile {
+        // Else each read looks whether the time of access is due, and the first behind each write changes the inode. Only its owner may.
+        let _ = fcntl_setfl(&file, OFlags::NOATIME);
         RealFile { file, tells_of_waiting: AtomicBool::new(true) }
     }
 
@@ -222,6 +224,15 @@ mod tests {
             Arc::get_mut(&mut file).unwrap().give_back().unwrap();
             assert_eq!(file.len().unwrap(), left, "without {name}");
         }
+    }
+
+    #[test]
+    fn a_read_leaves_the_time_of_access_as_it_is() {
+        let file = RealFile::new(tempfile::tempfile().unwrap());
+        file.write_all_at(b"value", 0).unwrap();
+        file.file.set_times(fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH)).unwrap();
+        assert_eq!(file.read_at(5, 0).unwrap(), b"value");
+        assert_eq!(file.file.metadata().unwrap().atime(), 0);
     }
 
     #[test]
