@@ -37,7 +37,7 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     let earlier = newest - (newest - from) / 4;
     once(stage, listed, async move |link| list(&link, earlier, PAGES, count).await).await?;
     once(stage, streamed, async move |link| list(&link, earlier, Listing::Stream, count).await).await?;
-    once(stage, watched, async move |link| replay(&link, &objects, from, true).await).await?;
+    once(stage, watched, async move |link| replay(&link, &objects, from).await).await?;
     once(stage, reclaimed, async move |link| compact(&link, newest, true).await.map(|()| count)).await
 }
 

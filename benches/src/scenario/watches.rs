@@ -13,7 +13,7 @@ use super::Stage;
 use super::objects::{Objects, STRIDE, fill, updating};
 use crate::connection::{Error, Link, Stream};
 use crate::drive::{Driven, Pace, Turn, drive};
-use crate::requests::{OTHERS, PODS, get, watch, watch_key};
+use crate::requests::{OTHERS, PODS, get, watch, watch_anew, watch_key};
 
 /// Clients that write what is watched.
 const WRITERS: usize = 8;
@@ -21,8 +21,11 @@ const WRITERS: usize = 8;
 const STREAMS_MAX: usize = 100;
 /// Updates that are there before a watch begins in the past, at the least; it also takes as long as a phase.
 const PAST_OBJECTS: u64 = 5000;
-/// While Orlop has those events in memory, and after a restart, when it reads them in its log.
-pub(super) const PAST_ROWS: [&str; 2] = ["watch-start/1c", "watch-start/restarted"];
+/// While Orlop has the last of those events in memory; after a restart, when it reads all in its log; and after another one, for many
+/// watchers at once.
+pub(super) const PAST_ROWS: [&str; 3] = ["watch-start/1c", "watch-start/restarted", "watch-start/together"];
+/// Those many.
+const RESUMING_WATCHERS: usize = 32;
 /// Objects that are updated in turn while they are watched.
 const UPDATED_OBJECTS: u64 = 1000;
 
@@ -230,7 +233,7 @@ async fn read(
     Ok(())
 }
 
-/// One client that watches from an old revision to the newest, again and again. An operation is an event, a latency is
+/// Clients that watch from an old revision to the newest. An operation is an event, a latency is
 /// that of a whole watch.
 pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> Result<(), Error> {
     if !stage.running.system.is_store() {
@@ -239,31 +242,64 @@ pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> 
     let objects = fill(stage, OTHERS, PAST_OBJECTS, value_bytes).await?;
     let from = objects.newest() + 1;
     updating(stage, &objects, Pace::full(100, stage.scale.phase)).await?;
-    let [running, restarted] = PAST_ROWS;
+    let [running, restarted, together] = PAST_ROWS;
     catch_up(stage, running, from, &objects).await?;
     if stage.can_restart_for(&[restarted]) && stage.wants(restarted) {
         stage.restart(false).await?;
         catch_up(stage, restarted, from, &objects).await?;
     }
+    if stage.can_restart_for(&[together]) && stage.wants(together) {
+        stage.restart(false).await?;
+        catch_up_together(stage, together, from, &objects).await?;
+    }
     Ok(())
 }
 
-/// One watch after the other, each of all updates of these objects, which begin at the revision `from`.
+/// One watch for each client, all at once, as of those who have lost their server.
+async fn catch_up_together(
+    stage: &mut Stage<'_>,
+    row: &str,
+    from: i64,
+    objects: &Rc<Objects>,
+) -> Result<(), Error> {
+    let (link, objects) = (stage.link.clone(), objects.clone());
+    let operation = move |turn: Turn| {
+        let objects = objects.clone();
+        async move {
+            match turn.round {
+                0 => replay(&turn.link, &objects, from).await.map(Some),
+                _ => Ok(None),
+            }
+        }
+    };
+    let pace = Pace::full(RESUMING_WATCHERS, stage.scale.row_time_max);
+    stage.measure(row, async move { drive(&link, pace, operation).await }).await?;
+    Ok(())
+}
+
+/// One watch after the other, each of all updates of these objects, which begin at the revision `from`. Each has another range: else
+/// Orlop would give it the events that it has read for the one before. Of a short history it still has the slots.
 async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, objects: &Rc<Objects>) -> Result<(), Error> {
     let (link, objects) = (stage.link.clone(), objects.clone());
     let operation = move |turn: Turn| {
         let objects = objects.clone();
-        async move { replay(&turn.link, &objects, from, false).await.map(Some) }
+        async move {
+            told(&turn.link, &objects, watch_anew(objects.kind, from, turn.round), false).await.map(Some)
+        }
     };
     let pace = Pace::full(1, stage.scale.phase);
     stage.measure(row, async move { drive(&link, pace, operation).await }).await?;
     Ok(())
 }
 
-/// One watch of all updates of these objects, which begin at the revision `from`. Returns how many they are.
-pub(super) async fn replay(link: &Link, objects: &Objects, from: i64, prev_kv: bool) -> Result<u64, Error> {
+/// One watch of all updates of these objects, which begin at the revision `from`, with the values before. Returns how many they are.
+pub(super) async fn replay(link: &Link, objects: &Objects, from: i64) -> Result<u64, Error> {
+    told(link, objects, watch(objects.kind, from, true), true).await
+}
+
+async fn told(link: &Link, objects: &Objects, request: WatchRequest, prev_kv: bool) -> Result<u64, Error> {
     let mut stream = link.reader()?.begin::<WatchRequest>(&link.watch, None).await?;
-    stream.send(&watch(objects.kind, from, prev_kv))?;
+    stream.send(&request)?;
     let (newest, updates, mut events, mut last) = (objects.newest(), objects.updates(), 0, 0);
     while last < newest {
         let response: WatchResponse = stream.next().await?.ok_or("a watch ended")?;

@@ -52,7 +52,7 @@ impl fmt::Display for Key {
 }
 
 /// Where a range of keys ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RangeEnd {
     /// The range is the single key that it starts with.
     Single,
@@ -62,8 +62,8 @@ pub enum RangeEnd {
     Unbounded,
 }
 
-/// A contiguous range of user keys, as every request of the API names one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A contiguous range of user keys, as every request of the API names one. Ranges are ordered by their starts first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRange {
     start: Bytes,
     end: RangeEnd,

@@ -1,7 +1,9 @@
 //! The past of the keys, for watchers: the newest batches from memory, everything before them from the logs.
 
+mod kept;
 mod log_ends;
 mod read_ahead;
+mod shared_steps;
 mod step_ends;
 
 use std::collections::BTreeSet;
@@ -13,6 +15,7 @@ use bytes::Bytes;
 use engine::{Direction, Scan, Snapshot};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, LogRecord, PartitionId, Slot};
+use layout::map::PartitionMap;
 use layout::meta::Reclaimed;
 use layout::object::encode_deleted;
 use model::{Change, ChangeKind, Event, KeyRange, Revision};
@@ -25,6 +28,7 @@ use crate::values::{Found, ReadClass};
 pub(crate) use log_ends::LogEnds;
 use read_ahead::ChangesPage;
 pub(crate) use read_ahead::ReadAhead;
+pub(crate) use shared_steps::SharedSteps;
 pub(crate) use step_ends::StepEnds;
 
 /// One step through the log in the engine takes at most this many slots.
@@ -60,30 +64,20 @@ impl Shared {
         if let Some(page) = self.events_in_memory(from, range) {
             return Ok(page);
         }
-        // Asked before the snapshot is taken, which may hold a batch that is durable but not published yet.
-        let published = self.published();
-        self.events_of_log(from..=published, (range, &mut ReadAhead::default()), ReadClass::Bulk).await
+        // In a box, as all that is large and rare.
+        Box::pin(self.shared_step(from, range)).await
     }
 
     /// What the log says of these revisions: the next step's worth, whether it is published here or not. `ahead` is new, or of the
-    /// steps before, which had the same range and the same last revision.
+    /// steps before, which had the same last revision.
     pub(crate) async fn events_of_log(
         &self,
         revisions: RangeInclusive<Revision>,
-        (range, ahead): (&KeyRange, &mut ReadAhead),
-        class: ReadClass,
+        ahead: &mut ReadAhead,
     ) -> Result<EventsPage, ReadFailure> {
-        let from = *revisions.start();
-        let snapshot = self.engine.snapshot().await?;
-        let page = self.events_in_log(snapshot.as_ref(), revisions, (range, ahead), class).await;
-        // Read last in the same snapshot: what was missing above is then known to be compacted.
-        let page = match self.values.compacted_in(snapshot.as_ref()).await? {
-            Some(compacted) if from < compacted => return Err(ReadFailure::Compacted(compacted)),
-            _ => page?,
-        };
-        // Only now: a step below the compacted revision passes over slots that older snapshots still have.
-        self.step_ends.note(page.through, ahead.slots_behind(page.through));
-        Ok(page)
+        let (from, all) = (*revisions.start(), KeyRange::all());
+        let (_, end) = self.read_logs(revisions, &all, ahead).await?;
+        self.events_of_step(from, self.step_of(ahead, (from, end), &all), ReadClass::Normal).await
     }
 
     /// Every change at or below `through` in the slots of a partition after `slot`, all of which are there by now.
@@ -97,10 +91,10 @@ impl Shared {
     ) -> Result<Vec<Change>, ReadFailure> {
         let mut next = slot.next();
         let mut changes = Vec::new();
-        let (revisions, all) = (Revision::NONE..=through, KeyRange::all());
+        let revisions = Revision::NONE..=through;
         loop {
             let snapshot = self.engine.snapshot().await?;
-            match self.read_slots(snapshot.as_ref(), (partition, next), &revisions, &all).await {
+            match self.read_slots(snapshot.as_ref(), (partition, next), &revisions).await {
                 Ok((page, after)) => {
                     changes.extend(page.changes);
                     if page.complete {
@@ -158,32 +152,67 @@ impl Shared {
         Some(page)
     }
 
-    async fn events_in_log(
+    /// Leaves in `ahead` a page of each log of `range`, for a step through these revisions. Returns the partitions as the engine has
+    /// them, and how far a log is known that has no more, where that is beyond its last change.
+    async fn read_logs(
+        &self,
+        revisions: RangeInclusive<Revision>,
+        range: &KeyRange,
+        ahead: &mut ReadAhead,
+    ) -> Result<(PartitionMap, Option<Revision>), ReadFailure> {
+        let snapshot = self.engine.snapshot().await?;
+        let read = self.read_logs_in(snapshot.as_ref(), &revisions, range, ahead).await;
+        // Read last in the same snapshot: what was missing above is then known to be compacted.
+        match self.values.compacted_in(snapshot.as_ref()).await? {
+            Some(compacted) if *revisions.start() < compacted => Err(ReadFailure::Compacted(compacted)),
+            _ => read,
+        }
+    }
+
+    async fn read_logs_in(
         &self,
         snapshot: &dyn Snapshot,
-        revisions: RangeInclusive<Revision>,
-        (range, ahead): (&KeyRange, &mut ReadAhead),
-        class: ReadClass,
-    ) -> Result<EventsPage, ReadFailure> {
+        revisions: &RangeInclusive<Revision>,
+        range: &KeyRange,
+        ahead: &mut ReadAhead,
+    ) -> Result<(PartitionMap, Option<Revision>), ReadFailure> {
         let from = *revisions.start();
         // Not as this process knows them: what is split by now may have been written where it does not look yet.
         let map = partition_map(snapshot, &self.space).await?;
-        // Also the logs of the partitions that those of the range were split off.
-        let since = if is_planted(PlantedBug::LineageIgnored) { Revision::MAX } else { from };
-        let logs: BTreeSet<_> = map.logs_of(range, since).into_iter().map(PartitionId::at).collect();
-        let is_whole_store = logs.len() == 1 && map.count() == 1;
-        let revisions = &revisions;
-        let read = |log| async move {
-            Ok::<_, ReadFailure>((log, self.changes_in_log(snapshot, log, revisions, range).await?))
-        };
-        let mut pages =
-            stream::iter(ahead.lacking(logs, from).into_iter().map(read)).buffered(LOGS_AT_ONCE_MAX);
-        while let Some((log, page)) = pages.try_next().await? {
-            ahead.add(log, page);
-        }
         // Where one of several logs ends, nothing at or below the published revision can follow in it.
-        let end = Some(*revisions.end()).filter(|end| !is_whole_store && *end < Revision::MAX);
-        let (changes, through) = ahead.merged(from, end, EVENT_BYTES_PER_STEP_MAX);
+        let end = Some(*revisions.end()).filter(|end| map.count() > 1 && *end < Revision::MAX);
+        let read = |log| async move {
+            Ok::<_, ReadFailure>((log, self.changes_in_log(snapshot, log, revisions).await?))
+        };
+        let lacking = ahead.lacking(logs_of(&map, range, from), from);
+        let mut pages = stream::iter(lacking.into_iter().map(read)).buffered(LOGS_AT_ONCE_MAX);
+        while let Some((log, page)) = pages.try_next().await? {
+            let through = end.filter(|_| page.complete).unwrap_or(page.through);
+            ahead.add(log, Arc::new(ChangesPage { through, ..page }));
+        }
+        Ok((map, end))
+    }
+
+    /// The next step's worth of the pages that [`Shared::read_logs`] has read, as of [`ReadAhead::merged`].
+    fn step_of(
+        &self,
+        ahead: &ReadAhead,
+        revisions: (Revision, Option<Revision>),
+        range: &KeyRange,
+    ) -> (Vec<Change>, Revision) {
+        let (changes, through) = ahead.merged(revisions, range, EVENT_BYTES_PER_STEP_MAX);
+        // Only now: a step below the compacted revision passes over slots that older snapshots still have.
+        self.step_ends.note(through, ahead.slots_behind(through));
+        (changes, through)
+    }
+
+    /// The events of a step that begins at `from`.
+    async fn events_of_step(
+        &self,
+        from: Revision,
+        (changes, through): (Vec<Change>, Revision),
+        class: ReadClass,
+    ) -> Result<EventsPage, ReadFailure> {
         let key_values = self.key_values(&changes, from, class).await?;
         let events = changes.into_iter().zip(key_values);
         let events = events.map(|(change, key_value)| Arc::new(event_to_keep(change, key_value)));
@@ -195,13 +224,12 @@ impl Shared {
         snapshot: &dyn Snapshot,
         partition: PartitionId,
         revisions: &RangeInclusive<Revision>,
-        range: &KeyRange,
     ) -> Result<ChangesPage, ReadFailure> {
         let from = *revisions.start();
         // Not below what is compacted: TiKV would pass over all that was trimmed since.
         let not_trimmed = self.compacted().map_or(Revision::NONE, Revision::previous)..from;
         if let Some(first) = self.step_ends.last_within(partition, not_trimmed) {
-            match self.read_slots(snapshot, (partition, first), revisions, range).await {
+            match self.read_slots(snapshot, (partition, first), revisions).await {
                 // It may have been trimmed since.
                 Err(ReadFailure::Corrupt(_)) => {}
                 // A whole step of older changes, or of takeovers and fillers: such a page would say that nothing has happened since.
@@ -210,7 +238,7 @@ impl Shared {
             }
         }
         let first = self.slot_of(snapshot, partition, from).await?;
-        let (page, _) = self.read_slots(snapshot, (partition, first), revisions, range).await?;
+        let (page, _) = self.read_slots(snapshot, (partition, first), revisions).await?;
         Ok(page)
     }
 
@@ -220,15 +248,14 @@ impl Shared {
         snapshot: &dyn Snapshot,
         (partition, mut next): (PartitionId, Slot),
         revisions: &RangeInclusive<Revision>,
-        range: &KeyRange,
     ) -> Result<(ChangesPage, Slot), ReadFailure> {
         let (&from, &published) = (revisions.start(), revisions.end());
         let span = self.space.log_span(partition, next);
         let scan = Scan::forward(span, SLOTS_PER_STEP_MAX, LOG_BYTES_PER_STEP_MAX);
         let found = snapshot.scan(&scan).await?;
         let (through, complete) = (from.previous(), found.next.is_none());
-        let mut page =
-            ChangesPage { changes: Vec::new(), from, through, complete, passed: vec![(through, next)] };
+        let passed = vec![(through, next)];
+        let mut page = ChangesPage { changes: Vec::new(), from, through, complete, passed, record_bytes: 0 };
         for (key, value) in found.records {
             let (_, slot) = self.space.decode_log_key(&key)?;
             if slot != next {
@@ -240,9 +267,8 @@ impl Shared {
                 // A process that follows may have shown only a part of the slot yet.
                 of_slot.retain(|change| change.revision <= published);
                 page.through = of_slot.last().map_or(page.through, |last| page.through.max(last.revision));
-                let wanted =
-                    |change: &Change| change.revision >= from && range.contains(change.key.as_slice());
-                page.changes.extend(of_slot.into_iter().filter(wanted));
+                page.changes.extend(of_slot.into_iter().filter(|change| change.revision >= from));
+                page.record_bytes += value.len();
             }
             if is_last {
                 page.complete = true;
@@ -333,6 +359,12 @@ impl Shared {
         let found = one_slot(snapshot, &self.space, span, Direction::Forward).await?;
         found.ok_or_else(|| missing_slot(partition, first))
     }
+}
+
+/// Those that changes in `range` may be in from this revision on: also the logs of the partitions that its own were split off.
+fn logs_of(map: &PartitionMap, range: &KeyRange, from: Revision) -> BTreeSet<PartitionId> {
+    let since = if is_planted(PlantedBug::LineageIgnored) { Revision::MAX } else { from };
+    map.logs_of(range, since).into_iter().map(PartitionId::at).collect()
 }
 
 /// The facts of no version at all, for the place of a deletion in a list of versions.

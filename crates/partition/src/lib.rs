@@ -26,6 +26,7 @@ mod begun;
 #[cfg(feature = "benching")]
 pub mod benching;
 mod by_place;
+mod claims;
 mod commands;
 mod complaints;
 mod desk;

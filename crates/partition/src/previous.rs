@@ -1,7 +1,5 @@
 //! The versions that events replaced, for those who watch them.
 
-mod claims;
-
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,10 +8,10 @@ use bytes::Bytes;
 use model::Event;
 use parking_lot::Mutex;
 
+use crate::claims::Claims;
 use crate::error::ReadFailure;
 use crate::reader::put_in;
 use crate::state::Shared;
-use claims::{Claims, Missing};
 
 /// The newest events keep what they replaced up to so many bytes, with their own: whoever watches them asks at about the same
 /// time. One event keeps it in any case.
@@ -21,11 +19,15 @@ const PREVIOUS_BYTES_MAX: usize = 16 << 20;
 /// For so long somebody waits for what others read, who may be stuck for a value that only they need.
 const CLAIM_WAIT_MAX: Duration = Duration::from_millis(250);
 
+/// An event that does not keep what it replaced, and the key of the object record of that.
+type Missing<'a> = (&'a Arc<Event>, Bytes);
+
 /// Remembers which events keep what they replaced, and for which that is being read.
 #[derive(Debug, Default)]
 pub(crate) struct PreviousVersions {
     kept: Mutex<Kept>,
-    claims: Claims,
+    /// By the addresses of the events: no other one has that while it is borrowed.
+    claims: Claims<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -92,8 +94,10 @@ impl Shared {
         }
         let deadline = self.clock.now() + CLAIM_WAIT_MAX;
         while !missing.is_empty() && self.clock.now() < deadline {
-            let (claim, awaited) = self.previous.claims.claim(missing);
-            self.read_previous(&claim.missing).await?;
+            let named = missing.into_iter().map(|missing| (Arc::as_ptr(missing.0).addr(), missing));
+            let (claim, mut own, awaited) = self.previous.claims.claim(named);
+            own.retain(|(event, _)| event.previous().is_none());
+            self.read_previous(&own).await?;
             // At once: nobody is to wait for one who waits.
             claim.answered();
             missing = awaited.left(self.clock.as_ref(), deadline).await;

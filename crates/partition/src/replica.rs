@@ -8,7 +8,7 @@ use engine::Scan;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use layout::log::{Body, Epoch, LogRecord, PartitionId, Slot};
 use layout::object::meta_of;
-use model::{ChangeKind, Event, EventBatch, Key, KeyRange, Revision};
+use model::{ChangeKind, Event, EventBatch, Key, Revision};
 use parking_lot::Mutex;
 
 use crate::error::ReadFailure;
@@ -17,7 +17,6 @@ use crate::history::event_to_keep;
 use crate::open::KnownEnds;
 use crate::reclaim::{LOG_BYTES_PER_STEP_MAX, SLOTS_PER_LOOK_MAX};
 use crate::state::Shared;
-use crate::values::ReadClass;
 
 /// What became of a batch that a replica was given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,7 +151,6 @@ impl Replica {
         if through >= self.position() {
             self.fill().await?;
         }
-        let all = KeyRange::all();
         loop {
             let after = self.position();
             if after >= through {
@@ -162,7 +160,7 @@ impl Replica {
                 biased;
                 // It was on its way in a stream.
                 () = self.shared.shows(through) => return Ok(self.position()),
-                page = self.shared.events_of_log(after.next()..=through, (&all, &mut ahead), ReadClass::Normal) => page?,
+                page = self.shared.events_of_log(after.next()..=through, &mut ahead) => page?,
             };
             if page.through <= after {
                 return Ok(after);

@@ -18,7 +18,7 @@ use tracing::Span;
 use crate::attachments::Attachments;
 use crate::begun::Begun;
 use crate::error::ReadFailure;
-use crate::events::{LogEnds, StepEnds};
+use crate::events::{LogEnds, SharedSteps, StepEnds};
 use crate::history::History;
 use crate::index::Index;
 use crate::open::BatchLimits;
@@ -69,6 +69,7 @@ pub(crate) struct Shared {
     pub(crate) scans: KeptScans,
     pub(crate) scan_turns: Arc<ScanTurns>,
     pub(crate) step_ends: StepEnds,
+    pub(crate) shared_steps: SharedSteps,
     pub(crate) log_ends: LogEnds,
     /// A permit for each partition that is being reclaimed.
     pub(crate) reclaiming: Arc<Semaphore>,
@@ -220,6 +221,7 @@ impl Shared {
             rests: Rests::default(),
             scans: KeptScans::default(),
             step_ends: StepEnds::default(),
+            shared_steps: SharedSteps::default(),
             log_ends: LogEnds::default(),
             reclaiming: Arc::new(Semaphore::new(RECLAIMING_AT_ONCE_MAX)),
             reclaimed_splits: Mutex::default(),
@@ -453,6 +455,7 @@ impl Shared {
             follower.published(&batch);
         }
         self.told.send_replace(batch.revision);
+        self.shared_steps.forget_if_unused(self.clock.as_ref(), &self.supervisor);
     }
 
     /// Everything through this revision is visible, and every follower was told.

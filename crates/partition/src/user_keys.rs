@@ -370,7 +370,8 @@ impl UserKeys {
         }
     }
 
-    /// What happened in `range` from `from` on: the next step's worth.
+    /// What happened in `range` from `from` on: the next step's worth. Those who ask for the same share the reads of the engine; for
+    /// that `range` is kept for a while, and should have memory of its own.
     pub async fn events(&self, from: Revision, range: &KeyRange) -> Result<EventsPage, ReadFailure> {
         self.shared.events(from, range).await
     }

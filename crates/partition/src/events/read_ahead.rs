@@ -6,9 +6,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use layout::log::{PartitionId, Slot};
-use model::{Change, ChangeKind, Revision};
+use model::{Change, ChangeKind, KeyRange, Revision};
 
 /// Some of the changes that one log tells, in the order of their revisions.
 pub(super) struct ChangesPage {
@@ -21,9 +22,16 @@ pub(super) struct ChangesPage {
     pub(super) complete: bool,
     /// The slots that were passed, in order, each with a revision that everything before it is at or below.
     pub(super) passed: Vec<(Revision, Slot)>,
+    /// Of the slots, of which the keys of the changes are parts.
+    pub(super) record_bytes: usize,
 }
 
 impl ChangesPage {
+    /// What it takes in memory, about.
+    pub(super) fn bytes(&self) -> usize {
+        self.record_bytes + self.changes.capacity() * size_of::<Change>() + size_of_val(&*self.passed)
+    }
+
     fn within(&self, revisions: RangeInclusive<Revision>) -> &[Change] {
         let first = self.changes.partition_point(|change| change.revision < *revisions.start());
         let end = self.changes.partition_point(|change| change.revision <= *revisions.end());
@@ -31,16 +39,22 @@ impl ChangesPage {
     }
 
     /// Whether half of it is left at least. One that is nearly used up would make the step short, and some page always is.
-    fn lasts_from(&self, from: Revision) -> bool {
-        self.complete || self.through.get() - from.get() >= from.get() - self.from.get()
+    pub(super) fn lasts_from(&self, from: Revision) -> bool {
+        self.through.get() - from.get() >= from.get() - self.from.get()
     }
 }
 
 /// One page of each log, at most.
 #[derive(Default)]
 pub(crate) struct ReadAhead {
-    pages: BTreeMap<PartitionId, ChangesPage>,
+    pages: BTreeMap<PartitionId, Arc<ChangesPage>>,
     ends: BTreeMap<PartitionId, Revision>,
+}
+
+impl FromIterator<(PartitionId, Arc<ChangesPage>)> for ReadAhead {
+    fn from_iter<I: IntoIterator<Item = (PartitionId, Arc<ChangesPage>)>>(pages: I) -> ReadAhead {
+        ReadAhead { pages: pages.into_iter().collect(), ends: BTreeMap::new() }
+    }
 }
 
 impl ReadAhead {
@@ -56,31 +70,39 @@ impl ReadAhead {
         from: Revision,
     ) -> BTreeSet<PartitionId> {
         logs.retain(|log| self.ends.get(log).is_none_or(|end| *end >= from));
-        self.pages.retain(|log, page| page.lasts_from(from) && logs.remove(log));
+        self.pages.retain(|log, page| (page.complete || page.lasts_from(from)) && logs.remove(log));
         logs
     }
 
-    pub(super) fn add(&mut self, log: PartitionId, page: ChangesPage) {
+    pub(super) fn add(&mut self, log: PartitionId, page: Arc<ChangesPage>) {
         self.pages.insert(log, page);
     }
 
-    /// The changes from `from` on as far as all logs are known, and how far that is: through `end` where all are complete, or without
+    pub(super) fn pages(&self) -> impl Iterator<Item = (PartitionId, &Arc<ChangesPage>)> {
+        self.pages.iter().map(|(log, page)| (*log, page))
+    }
+
+    /// The changes in `range` from `from` on as far as all logs are known, and how far that is: through `end` where all are complete, or without
     /// one as far as the longest goes. But only until their keys and values hold `bytes_max`, and the rest of that revision.
     ///
     /// It costs what it answers: the pages of a thousand logs may have a million changes, and serve a hundred steps.
     pub(super) fn merged(
         &self,
-        from: Revision,
-        end: Option<Revision>,
+        (from, end): (Revision, Option<Revision>),
+        range: &KeyRange,
         bytes_max: usize,
     ) -> (Vec<Change>, Revision) {
         let pages = || self.pages.values();
         let known = pages().filter(|page| !page.complete).map(|page| page.through).chain(end).min();
         let through = known.or_else(|| pages().map(|page| page.through).max()).unwrap_or(Revision::NONE);
         let mut rests = Vec::from_iter(pages().map(|page| page.within(from..=through)));
-        let first_of = |log, rest: &[Change]| Some(Reverse((rest.first()?.revision, log)));
+        let first_of = |log, rest: &mut &[Change]| {
+            let wanted = rest.iter().position(|change| range.contains(change.key.as_slice()))?;
+            *rest = rest.get(wanted..)?;
+            Some(Reverse((rest.first()?.revision, log)))
+        };
         let mut next =
-            BinaryHeap::from_iter(rests.iter().enumerate().filter_map(|(log, rest)| first_of(log, rest)));
+            BinaryHeap::from_iter(rests.iter_mut().enumerate().filter_map(|(log, rest)| first_of(log, rest)));
         let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);
         while let Some(Reverse((revision, log))) = next.pop() {
             if bytes >= bytes_max && changes.last().is_some_and(|last| last.revision < revision) {
@@ -119,7 +141,7 @@ mod tests {
     use super::*;
 
     /// Of deletions of one key of one byte, at these revisions.
-    fn page(key: &'static str, revisions: &[i64], through: i64) -> ChangesPage {
+    fn page(key: &'static str, revisions: &[i64], through: i64) -> Arc<ChangesPage> {
         let (key, through) = (Key::new(key).unwrap(), Revision::new(through));
         let change = |revision: &i64| Change {
             key: key.clone(),
@@ -127,13 +149,14 @@ mod tests {
             previous: Revision::FIRST,
             kind: ChangeKind::Delete,
         };
-        ChangesPage {
+        Arc::new(ChangesPage {
             changes: revisions.iter().map(change).collect(),
             from: Revision::FIRST,
             through,
             complete: false,
             passed: Vec::new(),
-        }
+            record_bytes: 0,
+        })
     }
 
     #[test]
@@ -142,8 +165,8 @@ mod tests {
         ahead.add(PartitionId(2), page("b", &[3, 4, 7], 8));
         ahead.add(PartitionId(1), page("a", &[2, 4, 4, 9], 9));
         let merged =
-            |bytes_max| {
-                let (changes, through) = ahead.merged(Revision::new(3), None, bytes_max);
+            |range, bytes_max| {
+                let (changes, through) = ahead.merged((Revision::new(3), None), &range, bytes_max);
                 (
                     Vec::from_iter(changes.iter().map(|change| {
                         format!("{}{}", change.key.as_slice().escape_ascii(), change.revision)
@@ -152,7 +175,8 @@ mod tests {
                     through.get(),
                 )
             };
-        assert_eq!(merged(100), ("b3 a4 a4 b4 b7".to_owned(), 8));
-        assert_eq!(merged(2), ("b3 a4 a4 b4".to_owned(), 6));
+        assert_eq!(merged(KeyRange::all(), 100), ("b3 a4 a4 b4 b7".to_owned(), 8));
+        assert_eq!(merged(KeyRange::all(), 2), ("b3 a4 a4 b4".to_owned(), 6));
+        assert_eq!(merged(KeyRange::below("b"), 2), ("a4 a4".to_owned(), 8));
     }
 }

@@ -23,6 +23,7 @@ mod previous;
 mod replica;
 mod returns;
 mod settling;
+mod shared_steps;
 mod splits;
 mod steps;
 mod stored;

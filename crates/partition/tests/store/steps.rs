@@ -56,7 +56,9 @@ async fn the_keys_of_a_state_are_known_without_the_engine_for_longer_than_its_ev
             let key = if creates { format!("new-{number}") } else { "a".to_owned() };
             machine.put(&key, &value).await;
         }
-        assert!(counting_reads(&machine, keys.events(then, &all)).await.1 > 0);
+        // Of two revisions: what one step has read serves the next who asks for the same.
+        let from = if creates { then.previous() } else { then };
+        assert!(counting_reads(&machine, keys.events(from, &all)).await.1 > 0);
         let view = keys.view(ReadRevision::At(then)).await.unwrap();
         let (facts, reads) = counting_reads(&machine, view.facts(&all, 100)).await;
         let revisions: Vec<_> = facts.unwrap().keys.iter().map(|(_, meta)| meta.mod_revision).collect();

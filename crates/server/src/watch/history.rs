@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     /// A store without a cache, whose time stands still.
-    async fn store() -> (Arc<FaultEngine>, UserKeys) {
+    async fn store(history_bytes_max: usize) -> (Arc<FaultEngine>, UserKeys) {
         let engine = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
         let world = World {
             engine: engine.clone(),
@@ -114,7 +114,8 @@ mod tests {
             random: Arc::new(SeededRandom::new(1)),
             supervisor: Supervisor::new(Shutdown::new()),
         };
-        let settings = Settings { cache_bytes_max: 0, ..Settings::new(KeySpace::new("").unwrap()) };
+        let settings =
+            Settings { cache_bytes_max: 0, history_bytes_max, ..Settings::new(KeySpace::new("").unwrap()) };
         (engine, Store::open(world, settings).await.unwrap().keys)
     }
 
@@ -130,7 +131,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_looks_up_several_events_is_told_what_is_not_about_one_of_them() {
-        let (engine, keys) = store().await;
+        let (engine, keys) = store(1 << 20).await;
         put(&keys).await;
         let events = keys.events(put(&keys).await, &KeyRange::all()).await.unwrap().events;
         let history = PartitionHistory::new(keys);
@@ -142,32 +143,45 @@ mod tests {
 
     #[tokio::test]
     async fn a_hundred_streams_ask_the_engine_as_often_as_one_for_the_values_before() {
-        let reads = async |streams: usize| {
-            let (engine, keys) = store().await;
-            put(&keys).await;
-            let (hub, history) = (hub_of(&keys), Arc::new(PartitionHistory::new(keys.clone())));
-            let mut sessions =
-                Vec::from_iter((0..streams).map(|_| Session::new(hub.clone(), history.clone())));
-            let request = Request {
-                range: KeyRange::all(),
-                start: None,
-                id: None,
-                filter: Filter::default(),
-                previous: true,
-                progress: false,
-            };
-            sessions.iter_mut().for_each(|session| _ = session.watch(request.clone()).unwrap());
-            for _ in 0..20 {
-                put(&keys).await;
-            }
-            // Each read lets all others run, and is counted.
-            engine.inject(FaultRates { delayed: 1000, ..FaultRates::default() }, 1);
-            for update in join_all(sessions.iter_mut().map(Session::next)).await {
-                let Ok(Update::Events { events, .. }) = update else { panic!("{update:?}") };
-                assert_eq!(events.iter().filter(|(_, previous)| previous.is_some()).count(), 20);
-            }
-            engine.counts().delayed
+        assert_eq!(reads(100, false).await, reads(1, false).await);
+    }
+
+    #[tokio::test]
+    async fn a_hundred_streams_ask_the_engine_as_often_as_one_for_events_that_memory_no_longer_holds() {
+        assert_eq!(reads(100, true).await, reads(1, true).await);
+    }
+
+    /// Those of the engine for so many streams that are told of twenty updates, as they happen or `from_the_log`.
+    async fn reads(streams: usize, from_the_log: bool) -> u64 {
+        let (engine, keys) = store(if from_the_log { 0 } else { 1 << 20 }).await;
+        let first = put(&keys).await.next();
+        let (hub, history) = (hub_of(&keys), Arc::new(PartitionHistory::new(keys.clone())));
+        let mut sessions = Vec::from_iter((0..streams).map(|_| Session::new(hub.clone(), history.clone())));
+        let request = Request {
+            range: KeyRange::all(),
+            start: Some(first),
+            id: None,
+            filter: Filter::default(),
+            previous: true,
+            progress: false,
         };
-        assert_eq!(reads(100).await, reads(1).await);
+        let mut watch =
+            || sessions.iter_mut().for_each(|session| _ = session.watch(request.clone()).unwrap());
+        if !from_the_log {
+            watch();
+        }
+        for _ in 0..20 {
+            put(&keys).await;
+        }
+        if from_the_log {
+            watch();
+        }
+        // Each read lets all others run, and is counted.
+        engine.inject(FaultRates { delayed: 1000, ..FaultRates::default() }, 1);
+        for update in join_all(sessions.iter_mut().map(Session::next)).await {
+            let Ok(Update::Events { events, .. }) = update else { panic!("{update:?}") };
+            assert_eq!(events.iter().filter(|(_, previous)| previous.is_some()).count(), 20);
+        }
+        engine.counts().delayed
     }
 }

@@ -1,0 +1,159 @@
+//! Watchers that read the logs do so together (`docs/adr/0060-watchers-read-the-logs-together.md`).
+//!
+//! Those of the same keys share events, those of any keys the pages of the logs. What is kept cannot be out of date: it tells only of
+//! revisions that were published before it was read.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{Clock, Supervisor, TaskKind};
+use layout::log::PartitionId;
+use layout::map::PartitionMap;
+use model::{KeyRange, RangeEnd, Revision};
+use parking_lot::Mutex;
+
+use super::kept::Kept;
+use super::read_ahead::{ChangesPage, ReadAhead};
+use super::{EVENT_BYTES_PER_STEP_MAX, EventsPage, logs_of};
+use crate::claims::Claims;
+use crate::error::ReadFailure;
+use crate::state::Shared;
+use crate::values::ReadClass;
+
+/// Of events: two full steps, for who is one behind the others.
+const KEPT_EVENT_BYTES_MAX: usize = 3 * EVENT_BYTES_PER_STEP_MAX;
+/// Of the pages of the logs: some 70,000 changes of Kubernetes' keys.
+const KEPT_LOG_BYTES_MAX: usize = 16 << 20;
+/// So long after the last step all is given up. Watchers that have lost their server come back within seconds.
+const KEPT_TIME_MAX: Duration = Duration::from_secs(10);
+/// For so long a watcher waits for another one that reads just what it needs. That takes some twenty round trips where a slot has to
+/// be looked for; a read that fails may take ten seconds, which must not add up from one watcher to the next.
+const STEP_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// What watchers have read of the logs lately, and are reading.
+#[derive(Default)]
+pub(crate) struct SharedSteps {
+    /// Locked for a look or a note.
+    lately: Mutex<Option<Lately>>,
+    events: Claims<(KeyRange, Revision)>,
+    logs: Claims<(BTreeSet<PartitionId>, Revision)>,
+}
+
+struct Lately {
+    /// It has every split that was there when one of the pages was read.
+    map: PartitionMap,
+    pages: Kept<PartitionId, Arc<ChangesPage>>,
+    events: Kept<KeyRange, Arc<EventsPage>>,
+    used_at: Duration,
+}
+
+impl SharedSteps {
+    /// Gives the memory back, if nobody has read the logs for a while. For who publishes: it waits for no reader, and the freeing,
+    /// which takes milliseconds, is left to a task.
+    pub(crate) fn forget_if_unused(&self, clock: &dyn Clock, supervisor: &Supervisor) {
+        let is_unused = |lately: &mut Lately| clock.now() >= lately.used_at + KEPT_TIME_MAX;
+        if let Some(unused) = self.lately.try_lock().and_then(|mut lately| lately.take_if(is_unused)) {
+            supervisor.spawn("forget steps", TaskKind::Request, async move { drop(unused) });
+        }
+    }
+
+    fn keep_pages(&self, map: PartitionMap, ahead: &ReadAhead, now: Duration) {
+        let mut lately = self.lately.lock();
+        let known = lately.get_or_insert_with(|| Lately {
+            map: map.clone(),
+            pages: Kept::new(KEPT_LOG_BYTES_MAX),
+            events: Kept::new(KEPT_EVENT_BYTES_MAX),
+            used_at: now,
+        });
+        if map.count() > known.map.count() {
+            known.map = map;
+        }
+        let keep = |(log, page): (PartitionId, &Arc<ChangesPage>)| {
+            known.pages.keep((log, page.from..=page.through), page.clone(), page.bytes())
+        };
+        let _dropped = Vec::from_iter(ahead.pages().flat_map(keep));
+        drop(lately);
+    }
+
+    fn keep_events(&self, range: &KeyRange, from: Revision, page: &EventsPage) {
+        let end_bytes = if let RangeEnd::Before(end) = range.end() { end.len() } else { 0 };
+        let bytes = range.start().len() + end_bytes + page.events.iter().map(|e| e.weight()).sum::<usize>();
+        let (told, page) = ((range.clone(), from..=page.through), Arc::new(page.clone()));
+        let _dropped = self.lately.lock().as_mut().map(|lately| lately.events.keep(told, page, bytes));
+    }
+}
+
+impl Shared {
+    /// As [`Shared::events`], for a revision that memory no longer holds.
+    pub(super) async fn shared_step(
+        &self,
+        from: Revision,
+        range: &KeyRange,
+    ) -> Result<EventsPage, ReadFailure> {
+        // How far a watcher gets there is not up to who else has watched.
+        if let Some(compacted) = self.compacted().filter(|compacted| from < *compacted) {
+            return Err(ReadFailure::Compacted(compacted));
+        }
+        let (steps, deadline) = (&self.shared_steps, self.clock.now() + STEP_WAIT_MAX);
+        let find = || {
+            let kept = self.read_lately(|lately| lately.events.telling(range, from))??;
+            let before = kept.events.partition_point(|event| event.change.revision < from);
+            Some(EventsPage { events: kept.events.get(before..)?.to_vec(), through: kept.through })
+        };
+        let read = async {
+            let ahead = self.shared_pages(from, range, deadline).await?;
+            // A page that was complete when it was read says nothing of what came later.
+            let end = ahead.pages().map(|(_, page)| page.through).min().unwrap_or_else(|| self.published());
+            let step = self.step_of(&ahead, (from, Some(end)), range);
+            // It has the changes of all keys, and the values may have to wait for a turn.
+            drop(ahead);
+            let page = self.events_of_step(from, step, ReadClass::Bulk).await?;
+            steps.keep_events(range, from, &page);
+            Ok(page)
+        };
+        steps.events.find_or_read((range.clone(), from), (self.clock.as_ref(), deadline), find, read).await
+    }
+
+    /// A page of each log of `range`, for a step from this revision on.
+    async fn shared_pages(
+        &self,
+        from: Revision,
+        range: &KeyRange,
+        deadline: Duration,
+    ) -> Result<ReadAhead, ReadFailure> {
+        let find =
+            || self.kept_pages(from, range)?.into_iter().map(|(log, page)| Some((log, page?))).collect();
+        let read = async {
+            // Those that will soon be used up are read with it, also complete ones: each may end at another revision.
+            let kept = self.kept_pages(from, range).into_iter().flatten();
+            let lasting = kept.filter_map(|(log, page)| Some((log, page.filter(|it| it.lasts_from(from))?)));
+            let mut ahead = ReadAhead::from_iter(lasting);
+            // Asked before the snapshot is taken, which may hold a batch that is durable but not published yet.
+            let (map, _) = self.read_logs(from..=self.published(), range, &mut ahead).await?;
+            self.shared_steps.keep_pages(map, &ahead, self.clock.now());
+            Ok(ahead)
+        };
+        // As this process knows them, which only decides who waits for whom.
+        let logs = self.look_up(|map| logs_of(map, range, from));
+        self.shared_steps.logs.find_or_read((logs, from), (self.clock.as_ref(), deadline), find, read).await
+    }
+
+    /// Each log of `range`, with its page that tells `from`.
+    fn kept_pages(
+        &self,
+        from: Revision,
+        range: &KeyRange,
+    ) -> Option<Vec<(PartitionId, Option<Arc<ChangesPage>>)>> {
+        self.read_lately(|Lately { map, pages, .. }| {
+            logs_of(map, range, from).into_iter().map(|log| (log, pages.telling(&log, from))).collect()
+        })
+    }
+
+    fn read_lately<T>(&self, find: impl FnOnce(&Lately) -> T) -> Option<T> {
+        let (now, mut lately) = (self.clock.now(), self.shared_steps.lately.lock());
+        let lately = lately.as_mut()?;
+        lately.used_at = now;
+        Some(find(lately))
+    }
+}

@@ -1,0 +1,201 @@
+//! Watchers that read the logs do so together.
+
+use std::assert_matches;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use base::ManualClock;
+use engine::fault::ReadFault;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use layout::map::PartitionMap;
+use model::{Event, KeyRange, Revision};
+use partition::{EventsPage, ReadFailure, Settings};
+
+use crate::common::{Machine, forgetful, key, settle};
+use crate::steps::counting_reads;
+
+/// A store without a cache, whose time stands still.
+async fn store(splits: &[&str]) -> (Machine, Arc<ManualClock>) {
+    let partitions = PartitionMap::split_at(&Vec::from_iter(splits.iter().map(|split| key(split)))).unwrap();
+    let clock = Arc::new(ManualClock::default());
+    (Machine::start_by(clock.clone(), Settings { partitions, ..forgetful() }).await, clock)
+}
+
+/// One in which each of these keys was put so often, in turn.
+async fn written(splits: &[&str], keys: &[&str], rounds: usize) -> (Machine, Arc<ManualClock>) {
+    let (machine, clock) = store(splits).await;
+    for key in keys.iter().cycle().take(rounds * keys.len()) {
+        machine.put(key, "x").await;
+    }
+    (machine, clock)
+}
+
+/// What a watcher is told until it has caught up.
+async fn catch_up(machine: &Machine, from: i64, range: KeyRange) -> Vec<Arc<Event>> {
+    let (mut next, mut events) = (Revision::new(from), Vec::new());
+    while next <= machine.store.keys.published() {
+        let page = machine.store.keys.events(next, &range).await.unwrap();
+        events.extend(page.events);
+        next = page.through.next();
+    }
+    events
+}
+
+fn revisions(events: &[Arc<Event>]) -> Vec<i64> {
+    events.iter().map(|event| event.change.revision.get()).collect()
+}
+
+/// The first step of a watcher of all keys.
+async fn step(machine: &Machine) -> Result<EventsPage, ReadFailure> {
+    machine.store.keys.events(Revision::new(2), &KeyRange::all()).await
+}
+
+/// One that has asked the engine, or waits for another one, and goes no further until it is polled.
+fn begun(machine: &Machine) -> impl Future<Output = Result<EventsPage, ReadFailure>> + Unpin {
+    let mut step = Box::pin(step(machine));
+    assert!((&mut step).now_or_never().is_none());
+    step
+}
+
+#[tokio::test]
+async fn a_hundred_watchers_of_the_same_keys_take_the_reads_of_one_and_share_its_events() {
+    for splits in [&[][..], &["b", "c"]] {
+        let reads = async |watchers: usize| {
+            let (machine, _clock) = written(splits, &["a", "b", "b", "c"], 100).await;
+            let all = join_all((0..watchers).map(|_| catch_up(&machine, 2, KeyRange::all())));
+            let (told, reads) = counting_reads(&machine, all).await;
+            for events in &told {
+                assert_eq!(revisions(events), Vec::from_iter(2..=401));
+                assert!(events.iter().zip(&told[0]).all(|(event, first)| Arc::ptr_eq(event, first)));
+            }
+            reads
+        };
+        assert_eq!(reads(100).await, reads(1).await, "{splits:?}");
+    }
+}
+
+/// As those of kube-apiserver, most of whose resources are quiet.
+#[tokio::test]
+async fn watchers_of_other_keys_in_the_same_partition_read_no_slot_again() {
+    let reads = async |quiet: usize| {
+        let (machine, _clock) = written(&["b"], &["a", "b"], 200).await;
+        let keys = (0..quiet).map(|number| format!("b{number}")).chain(["b".to_owned()]);
+        let all = join_all(keys.map(|name| catch_up(&machine, 2, KeyRange::single(&key(&name)))));
+        let (mut told, reads) = counting_reads(&machine, all).await;
+        assert_eq!(revisions(&told.pop().unwrap()), Vec::from_iter((3..=401).step_by(2)));
+        assert!(told.iter().all(Vec::is_empty));
+        reads
+    };
+    assert_eq!(reads(100).await, reads(0).await);
+}
+
+#[tokio::test]
+async fn watchers_that_begin_at_different_revisions_fall_into_step() {
+    let reads = async |watchers: i64, slots: usize| {
+        let (machine, _clock) = written(&[], &["k"], slots).await;
+        let all = join_all((2..2 + watchers).map(|from| catch_up(&machine, from, KeyRange::all())));
+        let (told, reads) = counting_reads(&machine, all).await;
+        for (from, events) in (2..).zip(told) {
+            assert_eq!(revisions(&events), Vec::from_iter(from..=machine.revision()));
+        }
+        reads
+    };
+    // Each looks for its first slot, a little longer in the longer log. The 30 steps more are read once.
+    let of_one = reads(1, 2560).await - reads(1, 640).await;
+    let of_ten = reads(10, 2560).await - reads(10, 640).await;
+    assert!(of_ten < of_one * 3 / 2, "{of_one} and {of_ten}");
+}
+
+#[tokio::test]
+async fn a_watcher_of_a_busy_log_does_not_read_the_quiet_ones_with_each_step() {
+    let splits = Vec::from_iter((0..50).map(|number| format!("b{number:02}")));
+    let splits = Vec::from_iter(splits.iter().map(String::as_str));
+    let reads = async |busy_slots: usize| {
+        let (machine, _clock) = written(&splits, &["a"], busy_slots).await;
+        let (events, reads) = counting_reads(&machine, catch_up(&machine, 2, KeyRange::all())).await;
+        assert_eq!(events.len(), busy_slots);
+        reads
+    };
+    // Twenty steps more; and the quiet ones each time that half of what is known of them is used up.
+    let (few, many) = (reads(100).await, reads(1400).await);
+    assert!(many < few + 20 * 8 + 4 * 50, "{few} and {many}");
+}
+
+#[tokio::test]
+async fn quiet_logs_that_were_read_one_after_the_other_do_not_cost_a_step_each() {
+    let names = Vec::from_iter((0..40).map(|number| format!("b{number:02}")));
+    let (machine, _clock) = written(&Vec::from_iter(names.iter().map(String::as_str)), &["a"], 20).await;
+    for name in &names {
+        machine.put("a", "x").await;
+        catch_up(&machine, 2, KeyRange::single(&key(name))).await;
+    }
+    let (mut next, mut steps) = (Revision::new(2), 0);
+    while next <= machine.store.keys.published() {
+        next = machine.store.keys.events(next, &KeyRange::all()).await.unwrap().through.next();
+        steps += 1;
+    }
+    assert!(steps <= 4, "{steps}");
+}
+
+#[tokio::test]
+async fn what_was_read_of_a_log_hides_nothing_that_is_written_or_split_off_later() {
+    for splits in [&[][..], &["m"]] {
+        let (machine, _clock) = written(splits, &["a", "x"], 2).await;
+        for later in ["y", "z"] {
+            catch_up(&machine, 2, KeyRange::from(&key("x"))).await;
+            machine.store.keys.split(key(later)).await.unwrap();
+            for name in [later, "x", "a", "a"] {
+                machine.put(name, "x").await;
+            }
+        }
+        let all = catch_up(&machine, 2, KeyRange::all()).await;
+        assert_eq!(all.len(), 12);
+        for start in ["x", "y", "z"] {
+            let range = KeyRange::from(&key(start));
+            let wanted = all.iter().filter(|event| range.contains(event.change.key.as_slice()));
+            let wanted = revisions(&Vec::from_iter(wanted.cloned()));
+            assert_eq!(revisions(&catch_up(&machine, 2, range).await), wanted, "{start} of {splits:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn what_was_read_is_told_to_nobody_once_it_is_compacted() {
+    let (machine, _clock) = written(&[], &["k"], 5).await;
+    step(&machine).await.unwrap();
+    machine.store.system.compact(Revision::new(4)).await.unwrap();
+    assert_eq!(step(&machine).await.err(), Some(ReadFailure::Compacted(Revision::new(4))));
+}
+
+#[tokio::test]
+async fn the_failure_of_one_is_not_that_of_the_others_and_neither_is_its_end() {
+    let (machine, _clock) = written(&[], &["k"], 5).await;
+    machine.engine.script_reads([ReadFault::Delay(Duration::ZERO)]);
+    let (first, second, third) = (begun(&machine), begun(&machine), begun(&machine));
+    drop(first);
+    machine.engine.script_reads([ReadFault::Unavailable]);
+    assert_matches!(second.await, Err(ReadFailure::Unavailable(_)));
+    assert_eq!(third.await.unwrap().events.len(), 5);
+}
+
+#[tokio::test]
+async fn one_that_is_stuck_is_waited_for_only_for_a_while() {
+    let (machine, clock) = written(&[], &["k"], 5).await;
+    machine.engine.script_reads([ReadFault::Delay(Duration::ZERO)]);
+    let (_stuck, other) = (begun(&machine), begun(&machine));
+    clock.advance(Duration::from_secs(2));
+    assert_eq!(other.await.unwrap().events.len(), 5);
+}
+
+#[tokio::test]
+async fn the_memory_is_given_back_when_nobody_has_read_the_logs_for_a_while() {
+    let (machine, clock) = written(&[], &["k"], 5).await;
+    let event: Weak<Event> = Arc::downgrade(&step(&machine).await.unwrap().events[0]);
+    for (seconds, is_kept) in [(9, true), (1, false)] {
+        clock.advance(Duration::from_secs(seconds));
+        machine.put("k", "x").await;
+        settle().await;
+        assert_eq!(event.upgrade().is_some(), is_kept);
+    }
+}
