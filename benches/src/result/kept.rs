@@ -329,6 +329,7 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
     let run = kept("default");
     let stores = [("orlop", "Orlop"), ("etcd", "etcd")];
     let fleets = [("tikv-1", "1 server"), ("tikv-2", "2"), ("tikv-3", "3"), ("tikv-4", "4")];
+    let together = [("watch-start/together", "an event delivered")];
     let tables = [
         ("goals", goals(&run)),
         ("since", goals(&kept("since"))),
@@ -339,6 +340,8 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
         ("sizes", run.by_size(&[("orlop", "")])),
         ("fleet-sizes", kept("fleet-sizes").by_size(&[("tikv-1", "1 server: "), ("tikv-3", "3: ")])),
+        ("both-sizes", kept("sizes").by_size(&[("orlop", "1 partition: "), ("orlop-1000", "1,000: ")])),
+        ("both-sizes-goals", goals(&kept("sizes"))),
         ("kubebrain", run.beside_kubebrain()),
         ("stalls", run.stalls()),
         ("volume", kept("volume").for_volume()),
@@ -349,6 +352,10 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("every-goals", goals(&kept("every"))),
         ("further-goals", goals(&kept("further"))),
         ("trained", goals(&kept("trained"))),
+        (
+            "together",
+            kept("together").side_by_side(&together, &[stores[0], stores[1], ("tikv-3", "three on TiKV")]),
+        ),
     ];
     let all = "# All rows of the bench\n\nThe run that [performance](performance.md) tells of, as the bench prints it: medians, with the least and the most.\n";
     have([
