@@ -305,7 +305,7 @@ impl Candidate {
         let users = self.take_over_all(system.record.epoch).await?;
         // Nothing that was begun below the takeovers can be committed any more. What is left of it is in the way.
         let inherit = async {
-            opening.patiently(|| opening.unless_replaced(opening.settle_inheritance())).await?;
+            opening.settle_inheritance().await?;
             opening.patiently(|| opening.inherit(system, &users)).await
         };
         let settle_keys = OptionFuture::from(lease.map(|lease| opening.settle_keys(&all, lease.length)));

@@ -42,16 +42,16 @@ impl Opening {
     }
 
     /// As [`Opening::settle`], in all that a leader begins with but the system partition's log: this process writes there
-    /// meanwhile.
-    pub(super) async fn settle_inheritance(&self) -> Result<(), ReadFailure> {
+    /// meanwhile. Patiently, and [unless replaced](Opening::unless_replaced).
+    pub(super) async fn settle_inheritance(&self) -> Result<(), OpenFailure> {
         let space = &self.settings.space;
         let (logs, own) = (self.logs(), space.log_span(PartitionId::SYSTEM, Slot(0)));
-        self.settle([
+        let spans = [
             Span { start: logs.start, end: own.start },
             Span { start: own.end, end: logs.end },
             space.system_span(),
-        ])
-        .await
+        ];
+        self.patiently(|| self.unless_replaced(self.settle(spans.clone()))).await
     }
 
     /// What `read` comes to. If it takes longer than `patience`, a lock may have arrived behind the last search: then
@@ -65,8 +65,7 @@ impl Opening {
         if let Some(read) = before(clock, clock.now() + patience, &mut read).await {
             return read;
         }
-        let settle = self.patiently(|| self.unless_replaced(self.settle_inheritance()));
-        Ok(tokio::try_join!(read, settle)?.0)
+        Ok(tokio::try_join!(read, self.settle_inheritance())?.0)
     }
 
     /// Does `settle`, unless this process may have been replaced. Then a lock that is in the way is waited for: it may be of the next
