@@ -159,7 +159,7 @@ mod tests {
         let mut sessions = Vec::from_iter((0..streams).map(|_| Session::new(hub.clone(), history.clone())));
         let request = Request {
             range: KeyRange::all(),
-            start: Some(first),
+            start: from_the_log.then_some(first),
             id: None,
             filter: Filter::default(),
             previous: true,
