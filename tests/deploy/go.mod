@@ -6,7 +6,7 @@ go 1.27.0
 require (
 	github.com/orlop/orlop/tests/harness v0.0.0-00010101000000-000000000000
 	helm.sh/helm/v4 v4.3.3
-	k8s.io/api v0.37.3
+	k8s.io/api v0.37.4
 	sigs.k8s.io/yaml v1.6.0
 )
 
@@ -60,9 +60,9 @@ require (
 	google.golang.org/protobuf v1.36.12 // indirect
 	gopkg.in/evanphx/json-patch.v4 v4.13.0 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
-	k8s.io/apiextensions-apiserver v0.37.3 // indirect
-	k8s.io/apimachinery v0.37.3 // indirect
-	k8s.io/client-go v0.37.3 // indirect
+	k8s.io/apiextensions-apiserver v0.37.4 // indirect
+	k8s.io/apimachinery v0.37.4 // indirect
+	k8s.io/client-go v0.37.4 // indirect
 	k8s.io/klog/v2 v2.140.0 // indirect
 	k8s.io/kube-openapi v0.0.0-20260721132016-d427ff9ee9ad // indirect
 	k8s.io/utils v0.0.0-20260626114624-be93311217bd // indirect

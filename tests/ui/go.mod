@@ -3,8 +3,8 @@ module github.com/orlop/orlop/tests/ui
 go 1.27.0
 
 require (
-	github.com/chromedp/cdproto v0.162.7
-	github.com/chromedp/chromedp v0.25.0
+	github.com/chromedp/cdproto v0.162.10
+	github.com/chromedp/chromedp v0.25.2
 	github.com/orlop/orlop/tests/harness v0.0.0-00010101000000-000000000000
 	go.etcd.io/etcd/api/v3 v3.7.5
 	google.golang.org/grpc v1.86.0
