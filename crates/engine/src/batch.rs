@@ -7,8 +7,10 @@ use crate::UnavailableSpans;
 /// Writes that are applied all together or not at all. Each key occurs at most once.
 ///
 /// An engine may find out what became of a batch whose outcome is unclear by what the key of its first insert holds. So
-/// nobody may delete or overwrite that record who does not know the outcome of its batch. The next slot of a log has this
-/// property, and so has the identity of a store. Of a batch without an insert, an unclear outcome may stay unclear.
+/// nobody may delete or overwrite that record before the batch's sender knows the outcome. A slot of a log has this property,
+/// as the one before a takeover is never trimmed, and so has the identity of a store.
+///
+/// Of a batch without an insert, an unclear outcome may stay unclear.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     /// The writes; their order matters only in which insert is the first.

@@ -89,7 +89,7 @@ pub trait Engine: Send + Sync + 'static {
         Err(ReadError::Unavailable("this engine has no clock that processes share".to_owned()))
     }
 
-    /// Ends what others have under way in `spans`, one span after the other: when it returns, each batch that had left
+    /// Ends what others have under way in `spans`, in no order: when it returns, each batch that had left
     /// a lock there is applied as a whole or never will be, and nobody waits for it any more. A batch whose owner is
     /// alive may so fail, for certain. One that writes there only later is not held up.
     ///
