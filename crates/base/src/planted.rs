@@ -87,6 +87,10 @@ pub enum PlantedBug {
     LoadedInTwo,
     /// R5: a process gets its name back from a later one.
     NameShared,
+    /// R5: who is given a partition again goes on from what it knew.
+    OwnerNotCaughtUp,
+    /// R12: the leader confirms an owner whose tenure is over.
+    OldEpochConfirmed,
     /// R6: a revision is read while something below it is on its way.
     ReadUnresolved,
     /// R24: the past of a partition is read from its own log alone.
@@ -121,7 +125,7 @@ impl PlantedBug {
     ];
 
     /// Rules of the protocol, taken out. Each has a test that fails then: see `is_found_by`.
-    pub const RULES: [PlantedBug; 23] = [
+    pub const RULES: [PlantedBug; 25] = [
         PlantedBug::SlotOverwritten,
         PlantedBug::NoSecondLook,
         PlantedBug::TrimmedTakenForEnd,
@@ -142,6 +146,8 @@ impl PlantedBug {
         PlantedBug::AskJoined,
         PlantedBug::LoadedInTwo,
         PlantedBug::NameShared,
+        PlantedBug::OwnerNotCaughtUp,
+        PlantedBug::OldEpochConfirmed,
         PlantedBug::ReadUnresolved,
         PlantedBug::LineageIgnored,
         PlantedBug::AcknowledgedUnawaited,
@@ -190,6 +196,8 @@ impl PlantedBug {
             PlantedBug::AskJoined => "ask-joined",
             PlantedBug::LoadedInTwo => "loaded-in-two",
             PlantedBug::NameShared => "name-shared",
+            PlantedBug::OwnerNotCaughtUp => "owner-not-caught-up",
+            PlantedBug::OldEpochConfirmed => "old-epoch-confirmed",
             PlantedBug::ReadUnresolved => "read-unresolved",
             PlantedBug::LineageIgnored => "lineage-ignored",
             PlantedBug::AcknowledgedUnawaited => "acknowledged-unawaited",

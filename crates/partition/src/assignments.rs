@@ -10,14 +10,14 @@ mod tenure;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use base::{Shutdown, TaskKind};
+use base::{PlantedBug, Shutdown, TaskKind, is_planted};
 use layout::log::{Epoch, Incarnation, PartitionId};
 use model::LeaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
-use crate::assignment::{FromOwner, Tenure, ToOwner};
+use crate::assignment::{FromOwner, Grant, Tenure, ToOwner};
 use crate::by_place::ByPlace;
 use crate::office::Office;
 use crate::open::KnownEnds;
@@ -160,12 +160,24 @@ impl Assignments {
             };
             // Without a line its end tells it.
             if let Some((message, line)) = unheard.zip(line.upgrade()) {
-                answer_too_late(&line, &message);
+                self.answer_too_late(&line, &message);
             }
         }
         self.forget(member, &tenures);
         // Each tenure's task sees the end of what it listens to.
         tenures.lock().clear();
+    }
+
+    /// The tenure is over: its owner is refused what it asks for, and so answers nobody from what it knows (R12).
+    fn answer_too_late(&self, line: &mpsc::UnboundedSender<ToOwner>, message: &FromOwner) {
+        let FromOwner::Take(tenure, request, ..) = message else { return };
+        let answer = if is_planted(PlantedBug::OldEpochConfirmed) {
+            let (newest, attachable, alarms) = (self.inner.shared.newest(), Vec::new(), Vec::new());
+            Ok(Grant { taker: 0, first: newest.next(), newest, compacted: None, attachable, alarms })
+        } else {
+            Err("the partition belongs to another server by now".to_owned())
+        };
+        let _ = line.send(ToOwner::Granted(*tenure, *request, answer));
     }
 
     /// Assigns nothing more over the line that has these tenures.
@@ -316,14 +328,6 @@ impl Place {
     fn next_epoch(&mut self, term: Epoch) -> Option<Epoch> {
         self.hands += 1;
         Epoch::in_term(term, self.hands)
-    }
-}
-
-/// The tenure is over: whoever waits for an answer gets none.
-fn answer_too_late(line: &mpsc::UnboundedSender<ToOwner>, message: &FromOwner) {
-    if let FromOwner::Take(tenure, request, ..) = message {
-        let over = Err("the partition belongs to another server by now".to_owned());
-        let _ = line.send(ToOwner::Granted(*tenure, *request, over));
     }
 }
 

@@ -5,10 +5,10 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
-use base::{Shutdown, TaskKind};
+use base::{PlantedBug, Shutdown, TaskKind, is_planted};
 use layout::log::Epoch;
 use layout::map::PartitionMap;
-use model::{KeyRange, LeaseId};
+use model::{KeyRange, LeaseId, Revision};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tracing::info;
@@ -263,6 +263,7 @@ impl Ownership {
         }
         let place = partition.place();
         let room = self.rooms.at(place).ok_or_else(|| "there is no such partition".to_owned())?;
+        let revision = if is_planted(PlantedBug::OwnerNotCaughtUp) { Revision::NONE } else { revision };
         // All that others have done to the partition has to be in the index.
         let arrived = tokio::select! {
             biased;

@@ -10,7 +10,7 @@ use model::LeaseId;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
-use super::{Assignments, Member, answer_too_late};
+use super::{Assignments, Member};
 use crate::assignment::{Before, FromOwner, Grant, Proof, Settled, Tenure, ToOwner};
 use crate::numbering::Numbers;
 use crate::office::Office;
@@ -103,7 +103,7 @@ impl Assigned {
         // Also what is being sent at this moment.
         while let Some(message) = self.heard.recv().await {
             // Came while this ended: whoever waits for an answer would do so for ever.
-            answer_too_late(&self.member.line, &message);
+            assignments.answer_too_late(&self.member.line, &message);
         }
         if assignments.owner_of(self.place).is_some() {
             assignments.set_owner(self.place, None);

@@ -6,6 +6,7 @@ mod cache;
 mod common;
 mod compaction;
 mod dear;
+mod epochs;
 mod faults;
 mod groups;
 mod histories;

@@ -1,6 +1,7 @@
 //! Leader and owner of a partition as each of them sees the other, where one of them is late or its messages are lost.
 
 use std::assert_matches;
+use std::cell::Cell;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -369,10 +370,12 @@ pub async fn pass(clock: &ManualClock, length: Duration) {
 }
 
 /// A leader that has lent the lower of two partitions, and the owner, each with a way of its own to the engine.
-struct Lent {
-    clock: Arc<ManualClock>,
-    leader: (Store, Arc<FaultEngine>),
-    owner: (Store, Arc<FaultEngine>),
+pub struct Lent {
+    pub clock: Arc<ManualClock>,
+    pub leader: (Store, Arc<FaultEngine>),
+    pub owner: (Store, Arc<FaultEngine>),
+    /// Whether the owner hears that it has to give the partition back.
+    pub hears_recalls: Cell<bool>,
 }
 
 impl Lent {
@@ -392,7 +395,7 @@ impl Lent {
     }
 }
 
-async fn with_lent(script: impl AsyncFnOnce(&Lent)) {
+pub async fn with_lent(script: impl AsyncFnOnce(&Lent)) {
     with_lent_by(retentive(), script).await;
 }
 
@@ -403,9 +406,18 @@ async fn with_lent_by(settings: Settings, script: impl AsyncFnOnce(&Lent)) {
     let leader = Store::open(world(first.clone(), clock.clone(), 1), settings.clone()).await.unwrap();
     let joining = Store::join(world(second.clone(), clock.clone(), 2), settings, Presence::default());
     let (owner, _candidate) = joining.await.unwrap();
-    let (to_owner, from_leader) = mpsc::unbounded_channel();
+    let (to_owner, mut on_the_way) = mpsc::unbounded_channel();
+    let (arrives, from_leader) = mpsc::unbounded_channel();
     let (to_leader, from_owner) = mpsc::unbounded_channel();
-    let lent = Lent { clock, leader: (leader.clone(), first), owner: (owner.clone(), second) };
+    let hears_recalls = Cell::new(true);
+    let lent = Lent { clock, leader: (leader.clone(), first), owner: (owner.clone(), second), hears_recalls };
+    let carry = async {
+        while let Some(word) = on_the_way.recv().await {
+            if lent.hears_recalls.get() || !matches!(word, ToOwner::Recall(_)) {
+                arrives.send(word).unwrap();
+            }
+        }
+    };
     let (assignments, member) = (leader.assignments(), owner.incarnation);
     let script = async {
         settle().await;
@@ -415,6 +427,7 @@ async fn with_lent_by(settings: Settings, script: impl AsyncFnOnce(&Lent)) {
     };
     tokio::select! {
         () = assignments.serve(member, from_owner, to_owner) => panic!("the line has ended"),
+        () = carry => panic!("the line has ended"),
         () = owner.own(from_leader, to_leader) => panic!("the line has ended"),
         () = script => {}
     }

@@ -92,6 +92,13 @@ fn r4_an_empty_slot_may_have_been_trimmed() {
 }
 
 #[test]
+fn r5_who_is_given_a_partition_again_catches_up() {
+    let test =
+        "epochs::who_is_given_a_partition_again_answers_nothing_until_it_has_what_was_written_meanwhile";
+    assert!(is_found_by(PlantedBug::OwnerNotCaughtUp, test).unwrap());
+}
+
+#[test]
 fn r6_r14_r29_a_read_waits_for_revisions_that_are_on_their_way() {
     let test = "owners::nothing_is_read_above_revisions_that_are_on_their_way_to_an_owner";
     for bug in [PlantedBug::ReadUnresolved, PlantedBug::AheadOfOthers, PlantedBug::AcknowledgedUnawaited] {
@@ -110,6 +117,12 @@ fn r7_who_has_slept_meets_a_taken_slot() {
 fn r10_what_was_reclaimed_is_not_absent() {
     let test = "replica::a_list_from_the_engine_by_who_has_not_heard_of_a_compaction_is_not_short";
     assert!(is_found_by(PlantedBug::CompactedUnread, test).unwrap());
+}
+
+#[test]
+fn r12_an_old_epoch_is_not_confirmed() {
+    let test = "epochs::an_owner_that_has_not_heard_that_its_partition_was_taken_back_is_confirmed_no_more";
+    assert!(is_found_by(PlantedBug::OldEpochConfirmed, test).unwrap());
 }
 
 #[test]
