@@ -56,7 +56,7 @@ pub(crate) struct Shared {
     known: RwLock<Known>,
     /// This life of this process, as whom it takes partitions over.
     owner: Incarnation,
-    supervisor: Supervisor,
+    pub(crate) supervisor: Supervisor,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) space: KeySpace,
     pub(crate) batch: BatchLimits,
@@ -455,7 +455,6 @@ impl Shared {
             follower.published(&batch);
         }
         self.told.send_replace(batch.revision);
-        self.shared_steps.forget_if_unused(self.clock.as_ref(), &self.supervisor);
     }
 
     /// Everything through this revision is visible, and every follower was told.

@@ -4,10 +4,10 @@
 //! revisions that were published before it was read.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use base::{Clock, Supervisor, TaskKind};
+use base::{Clock, TaskKind};
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
 use model::{KeyRange, RangeEnd, Revision};
@@ -35,7 +35,7 @@ const STEP_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct SharedSteps {
     /// Locked for a look or a note.
-    lately: Mutex<Option<Lately>>,
+    lately: Arc<Mutex<Option<Lately>>>,
     events: Claims<(KeyRange, Revision)>,
     logs: Claims<(BTreeSet<PartitionId>, Revision)>,
 }
@@ -49,17 +49,10 @@ struct Lately {
 }
 
 impl SharedSteps {
-    /// Gives the memory back, if nobody has read the logs for a while. For who publishes: it waits for no reader, and the freeing,
-    /// which takes milliseconds, is left to a task.
-    pub(crate) fn forget_if_unused(&self, clock: &dyn Clock, supervisor: &Supervisor) {
-        let is_unused = |lately: &mut Lately| clock.now() >= lately.used_at + KEPT_TIME_MAX;
-        if let Some(unused) = self.lately.try_lock().and_then(|mut lately| lately.take_if(is_unused)) {
-            supervisor.spawn("forget steps", TaskKind::Request, async move { drop(unused) });
-        }
-    }
-
-    fn keep_pages(&self, map: PartitionMap, ahead: &ReadAhead, now: Duration) {
+    /// Whether these are the first since all was given up.
+    fn keep_pages(&self, map: PartitionMap, ahead: &ReadAhead, now: Duration) -> bool {
         let mut lately = self.lately.lock();
+        let are_first = lately.is_none();
         let known = lately.get_or_insert_with(|| Lately {
             map: map.clone(),
             pages: Kept::new(KEPT_LOG_BYTES_MAX),
@@ -74,6 +67,7 @@ impl SharedSteps {
         };
         let _dropped = Vec::from_iter(ahead.pages().flat_map(keep));
         drop(lately);
+        are_first
     }
 
     fn keep_events(&self, range: &KeyRange, from: Revision, page: &EventsPage) {
@@ -131,12 +125,22 @@ impl Shared {
             let mut ahead = ReadAhead::from_iter(lasting);
             // Asked before the snapshot is taken, which may hold a batch that is durable but not published yet.
             let (map, _) = self.read_logs(from..=self.published(), range, &mut ahead).await?;
-            self.shared_steps.keep_pages(map, &ahead, self.clock.now());
+            if self.shared_steps.keep_pages(map, &ahead, self.clock.now()) {
+                self.forget_steps_when_unused();
+            }
             Ok(ahead)
         };
         // As this process knows them, which only decides who waits for whom.
         let logs = self.look_up(|map| logs_of(map, range, from));
         self.shared_steps.logs.find_or_read((logs, from), (self.clock.as_ref(), deadline), find, read).await
+    }
+
+    fn forget_steps_when_unused(&self) {
+        let forgetting = forget_when_unused(Arc::downgrade(&self.shared_steps.lately), self.clock.clone());
+        let shutdown = self.supervisor.shutdown().clone();
+        self.supervisor.spawn("forget steps", TaskKind::Request, async move {
+            let _or_stopped = shutdown.or(forgetting).await;
+        });
     }
 
     /// Each log of `range`, with its page that tells `from`.
@@ -155,5 +159,21 @@ impl Shared {
         let lately = lately.as_mut()?;
         lately.used_at = now;
         Some(find(lately))
+    }
+}
+
+/// Gives the memory back once nobody has read the logs for a while. It keeps nothing of a store that is gone.
+async fn forget_when_unused(lately: Weak<Mutex<Option<Lately>>>, clock: Arc<dyn Clock>) {
+    let kept_until = || {
+        let lately = lately.upgrade()?;
+        let mut lately = lately.lock();
+        let until = lately.as_ref()?.used_at + KEPT_TIME_MAX;
+        let unused = lately.take_if(|_| clock.now() >= until);
+        // Before the freeing, which takes milliseconds.
+        drop(lately);
+        unused.is_none().then_some(until)
+    };
+    while let Some(until) = kept_until() {
+        clock.sleep_until(until).await;
     }
 }

@@ -191,11 +191,16 @@ async fn one_that_is_stuck_is_waited_for_only_for_a_while() {
 #[tokio::test]
 async fn the_memory_is_given_back_when_nobody_has_read_the_logs_for_a_while() {
     let (machine, clock) = written(&[], &["k"], 5).await;
-    let event: Weak<Event> = Arc::downgrade(&step(&machine).await.unwrap().events[0]);
-    for (seconds, is_kept) in [(9, true), (1, false)] {
+    let is_kept_after = async |seconds, event: &Weak<Event>| {
         clock.advance(Duration::from_secs(seconds));
-        machine.put("k", "x").await;
         settle().await;
-        assert_eq!(event.upgrade().is_some(), is_kept);
+        event.upgrade().is_some()
+    };
+    for _ in 0..2 {
+        let event = Arc::downgrade(&step(&machine).await.unwrap().events[0]);
+        assert!(is_kept_after(9, &event).await);
+        step(&machine).await.unwrap();
+        assert!(is_kept_after(9, &event).await, "it was used again");
+        assert!(!is_kept_after(1, &event).await);
     }
 }
