@@ -16,6 +16,7 @@ use tracing::info;
 use super::loading::{Inherited, Loaded};
 use super::settling::OBJECTS_TIME_MAX;
 use super::takeover::{Lead, Taken};
+use super::vacancy::Silence;
 use super::{OpenFailure, Opening, Settings, Store};
 use crate::assignments::Assignments;
 use crate::commands::Commands;
@@ -191,8 +192,9 @@ impl Candidate {
                 now? + pause
             }
         };
+        let mut seen = None;
         loop {
-            match self.try_to_lead(not_before, &stop).await {
+            match self.try_to_lead(not_before, &mut seen, &stop).await {
                 Ok(None) => return Ok(()),
                 Ok(Some((system, promoted, beats))) => {
                     self.start(system, promoted, &beats).await;
@@ -218,10 +220,11 @@ impl Candidate {
     async fn try_to_lead(
         &self,
         not_before: Duration,
+        seen: &mut Option<Silence>,
         stop: &Shutdown,
     ) -> Result<Option<((Taken, LogWriter), Promoted, Vec<Slot>)>, OpenFailure> {
         let opening = &self.opening;
-        let Some(lead) = opening.lead(&self.replica, not_before, stop).await? else { return Ok(None) };
+        let Some(lead) = opening.lead(&self.replica, not_before, seen, stop).await? else { return Ok(None) };
         let mut log = opening.pen(PartitionId::SYSTEM, &lead.system);
         // Boxed: each future that is handed one has room for it twice, and this one is large and goes through several.
         let promoting = stop.or(Box::pin(self.promote(&lead))).map(|promoted| promoted.ok().transpose());

@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, oneshot};
 use tracing::{debug, info};
 
 use super::ends::{Ends, KnownEnds};
+use super::vacancy::Silence;
 use super::{OpenFailure, Opening};
 use crate::error::ReadFailure;
 use crate::log_writer::{AppendError, LogWriter};
@@ -65,18 +66,19 @@ pub(super) struct Lead {
 impl Opening {
     /// Takes the system partition over, at the next epoch, which is the term.
     ///
-    /// With a lease a whole one of silence comes before each try: after a conflict somebody is there after all. `None` on a `stop`
-    /// in that time.
+    /// With a lease a whole one of silence behind the newest slot comes before each try, of which some may have been `seen` by the call
+    /// before. `None` on a `stop` in that time.
     pub(super) async fn lead(
         &self,
         replica: &Replica,
         not_before: Duration,
+        seen: &mut Option<Silence>,
         stop: &Shutdown,
     ) -> Result<Option<Lead>, OpenFailure> {
         let mut tries = 0;
         loop {
             let (last, before) = match self.leadership.lease() {
-                Some(lease) => match stop.or(self.await_vacancy(lease, replica, not_before)).await {
+                Some(lease) => match stop.or(self.await_vacancy(lease, replica, not_before, seen)).await {
                     Ok(newest) => newest?,
                     Err(Cancelled) => return Ok(None),
                 },

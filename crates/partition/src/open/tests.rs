@@ -199,7 +199,7 @@ impl Engine for Troubled {
 #[test]
 fn a_time_in_which_nobody_could_look_is_no_silence_of_the_leader() {
     let lease = LeaderLease { length: Duration::from_secs(2) };
-    let mut silence = Silence { after: Slot(7), length: Duration::ZERO, looked_at: Duration::ZERO };
+    let mut silence = Silence::new(Slot(7), Duration::ZERO);
     assert!(!silence.lasts_a_lease(Duration::from_secs(20), lease), "the leader is given time to write");
     let mut now = Duration::from_secs(20);
     while !silence.lasts_a_lease(now, lease) {

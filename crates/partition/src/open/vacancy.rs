@@ -13,17 +13,26 @@ use crate::replica::Replica;
 
 /// How long each [turn](crate::Store::turn) lasts: about as long as a search for locks and a commit on TiKV.
 pub(super) const TURN: Duration = Duration::from_millis(80);
+/// So often a process tries to lead on one silence. One that fails again lets a lease pass: each try breaks off those of others.
+const TRIES_PER_SILENCE_MAX: u32 = 2;
 
 /// How long a log has been silent.
 pub(super) struct Silence {
     /// The newest slot.
-    pub(super) after: Slot,
-    pub(super) length: Duration,
+    after: Slot,
+    length: Duration,
     /// By the engine's clock.
-    pub(super) looked_at: Duration,
+    looked_at: Duration,
+    /// How often this process has tried to end it.
+    tries: u32,
 }
 
 impl Silence {
+    /// From a look on that has found the newest slot by this time.
+    pub(super) fn new(after: Slot, looked_at: Duration) -> Silence {
+        Silence { after, length: Duration::ZERO, looked_at, tries: 0 }
+    }
+
     /// Whether the log has been silent for more than a lease, now that it was found so once more.
     ///
     /// From one look to the next no more counts than a heartbeat should take: while nobody could look, nobody could write either. When
@@ -43,9 +52,14 @@ impl Opening {
         lease: LeaderLease,
         replica: &Replica,
         not_before: Duration,
+        seen: &mut Option<Silence>,
     ) -> Result<(Slot, LogRecord), OpenFailure> {
         loop {
-            let newest = self.await_silence(lease, not_before).await?;
+            seen.take_if(|silence| silence.tries >= TRIES_PER_SILENCE_MAX);
+            let newest = self.await_silence(lease, not_before, seen).await?;
+            if let Some(silence) = seen {
+                silence.tries += 1;
+            }
             // It would have to wait for the end of that, while its heartbeats keep all others from leading.
             if replica.has_begun() {
                 let reason = "a batch that this server has begun as an owner is still on its way";
@@ -68,19 +82,22 @@ impl Opening {
 
     /// Waits until the system partition's log has been silent for a lease, or its owner has given it up, or it never had
     /// one; at least until `not_before`, and for its turn. Answers its newest slot. An engine that does not answer is asked again.
+    ///
+    /// What was `seen` before a try that has failed still counts while the log ends there: a lease that has run out stays so.
     async fn await_silence(
         &self,
         lease: LeaderLease,
         not_before: Duration,
+        seen: &mut Option<Silence>,
     ) -> Result<(Slot, LogRecord), OpenFailure> {
         let clock = self.world.clock.as_ref();
-        let (mut seen, mut turn_at) = (None, None);
+        let mut turn_at = None;
         loop {
             // While the setting is changed, server by server, the leader's may be longer: it answers reads for so long.
             let of_leader =
                 self.role.leader().borrow().as_ref().map_or(Duration::ZERO, |leader| leader.times.lease);
             let longer = LeaderLease { length: lease.length.max(of_leader) };
-            match self.look((longer, not_before), &mut seen).await {
+            match self.look((longer, not_before), seen).await {
                 Ok(Some(newest)) => {
                     let turn_at = *turn_at.get_or_insert_with(|| self.turn_at(lease));
                     if clock.now() >= turn_at {
@@ -170,7 +187,7 @@ impl Opening {
                 Ok(silence.lasts_a_lease(now, lease).then_some((slot, record)))
             }
             _ => {
-                *seen = Some(Silence { after: slot, length: Duration::ZERO, looked_at: now });
+                *seen = Some(Silence::new(slot, now));
                 Ok(None)
             }
         }
@@ -186,6 +203,10 @@ impl Opening {
         let (system, clock) = (PartitionId::SYSTEM, &self.world.clock);
         let Some(silence) = seen else { return self.newest(system, Slot(0)).await };
         let known = silence.after;
+        if silence.tries > 0 {
+            // The lock is most likely that of who has won.
+            return self.newest(system, known).await;
+        }
         let held_up_for_a_lease = async {
             clock.sleep(lease.look()).await;
             loop {
@@ -196,7 +217,7 @@ impl Opening {
                     now = self.time_after_finding(after, lease) => now,
                     () = self.silent_for_a_lease(silence, lease) => return,
                 };
-                *silence = Silence { after, length: Duration::ZERO, looked_at };
+                *silence = Silence::new(after, looked_at);
             }
         };
         tokio::select! {

@@ -321,6 +321,40 @@ async fn whose_takeover_fails_lets_nobody_wait_for_a_lease_and_others_go_first()
 }
 
 #[tokio::test]
+async fn a_takeover_that_is_lost_is_tried_again_at_once_and_then_after_another_silence() {
+    for fault in [CommitFault::Refused, CommitFault::UndeterminedNotApplied] {
+        for (lost, leases) in [(1, 1), (2, 2), (3, 2)] {
+            let engine = Arc::<Troubled>::default();
+            let _dead = leader_of(1, &engine).await;
+            let (_next, candidate, way) = follower(&engine, 1).await;
+            way.script_commits(vec![fault; lost]);
+            let mut leading = pin!(candidate.lead());
+            assert_eq!(engine.within(LEASE.length * leases, &mut leading).await, None, "{lost} {fault:?}");
+            assert_eq!(engine.within(LEASE.length / 2, leading).await, Some(Ok(())), "{lost} {fault:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_silence_before_a_lost_takeover_does_not_count_against_who_has_written_since() {
+    let engine = Arc::<Troubled>::default();
+    let slow = leader_of(1, &engine).await;
+    let (_next, candidate, way) = follower(&engine, 1).await;
+    let (takeover, mut leading) = (way.hold_next_commit(), pin!(candidate.lead()));
+    tokio::select! {
+        led = engine.within(2 * LEASE.length, &mut leading) => panic!("{led:?}"),
+        () = takeover.reached() => {}
+    }
+    slow.system.grant(LeaseId(1), LeaseTtl::clamped(60, 1).unwrap()).await.unwrap();
+    takeover.release();
+    engine.is_locked.send_replace(true);
+    assert_eq!(engine.within(LEASE.beat(), &mut leading).await, None);
+    assert!(engine.is_locked.send_replace(false), "nothing of that one is broken off");
+    assert_eq!(engine.within(LEASE.length, &mut leading).await, None);
+    assert_eq!(engine.within(LEASE.beat(), leading).await, Some(Ok(())));
+}
+
+#[tokio::test]
 async fn a_candidate_stops_reading_the_logs_when_a_stream_has_brought_what_it_lacked() {
     let engine = Arc::<Troubled>::default();
     let leader = leader_of(3, &engine).await;
