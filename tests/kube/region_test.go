@@ -37,7 +37,7 @@ func regionThatIsDownFailsOnlyItsWrites(s *suite) {
 		})
 		s.must(equal("what it holds", fmt.Sprint(colors.Data), "map[new:blue old:red]"))
 	}
-	failed := s.disturbUnderLoad("region-up", takeDown, mend)
+	failed := s.disturbUnderLoad("region-up", rollingWriters, takeDown, mend)
 	if len(failed) != 1 || !strings.Contains(failed[0], `verb="PATCH"`) {
 		s.Errorf("kube-apiserver has failed requests of these kinds: %q", failed)
 	}

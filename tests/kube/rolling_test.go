@@ -42,14 +42,14 @@ func (s *suite) failsNoRequest(namespace string, disturb func(round int) error) 
 	for round := range rollingRounds {
 		rounds = append(rounds, func() { s.must(disturb(round)) })
 	}
-	for _, kind := range s.disturbUnderLoad(namespace, rounds...) {
+	for _, kind := range s.disturbUnderLoad(namespace, rollingWriters, rounds...) {
 		s.Errorf("kube-apiserver has failed requests of this kind: %s", kind)
 	}
 }
 
 // disturbUnderLoad runs the rounds while a new namespace is written, read and watched without a failure, also between them. It returns
 // the kinds of requests of which kube-apiserver has failed any meanwhile.
-func (s *suite) disturbUnderLoad(namespace string, rounds ...func()) (failed []string) {
+func (s *suite) disturbUnderLoad(namespace string, writers int, rounds ...func()) (failed []string) {
 	ns := s.namespace(namespace)
 	defer s.expectHistoryKept(s.observeHistory())
 	failedBefore := s.failedRequests()
@@ -57,9 +57,9 @@ func (s *suite) disturbUnderLoad(namespace string, rounds ...func()) (failed []s
 	objects := s.Client.CoreV1().ConfigMaps(ns)
 	var acknowledged atomic.Int64
 	stop := make(chan struct{})
-	written := make([][]*record, rollingWriters)
+	written := make([][]*record, writers)
 	var tasks sync.WaitGroup
-	for writer := range rollingWriters {
+	for writer := range writers {
 		tasks.Go(func() {
 			var err error
 			written[writer], err = writeUntil(s.Context(), objects, fmt.Sprintf("writer-%d", writer), stop, &acknowledged)

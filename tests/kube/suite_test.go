@@ -74,6 +74,8 @@ func TestKubernetesOnAFleet(t *testing.T) {
 		{"SplitsFailNoRequest", splitsFailNoRequest},
 		{"RegionThatIsDownFailsOnlyItsWrites", regionThatIsDownFailsOnlyItsWrites},
 		{"RollingRestartFailsNoRequest", rollingRestartFailsNoRequest},
+		// From here on the servers share commits at any rate of writes.
+		{"SharedCommitsLoseNothing", sharedCommitsLoseNothing},
 		{"CrashOfTheLeaderLosesNothing", crashOfTheStoreLosesNothing},
 		{"ReadinessChecksAllPassAtTheEnd", readinessChecksAllPass},
 	})

@@ -72,19 +72,19 @@ func (s *Store) victims(ctx context.Context, crash Crash) (victims []*member, er
 	})
 }
 
-// sum adds up what the members show of a gauge without labels.
-func sum(ctx context.Context, members []*member, gauge string) (int, error) {
+// sum adds up what the members show of a metric without labels.
+func sum(ctx context.Context, members []*member, name string) (int, error) {
 	total := 0
 	for _, m := range members {
 		metrics, err := get(ctx, http.DefaultClient, m.url()+"/metrics")
 		if err != nil {
 			return 0, err
 		}
-		_, rest, _ := strings.Cut(metrics, "\n"+gauge+" ")
+		_, rest, _ := strings.Cut(metrics, "\n"+name+" ")
 		shown, _, _ := strings.Cut(rest, "\n")
 		value, err := strconv.Atoi(shown)
 		if err != nil {
-			return 0, fmt.Errorf("%s does not show %s", m.name, gauge)
+			return 0, fmt.Errorf("%s does not show %s", m.name, name)
 		}
 		total += value
 	}

@@ -32,6 +32,8 @@ type Store struct {
 	members []*member
 	// engine is what the members share; nil when there is one, with an engine of its own.
 	engine *tikv
+	// flags are what members are started with beside their usual arguments.
+	flags []string
 }
 
 // member is one server of the store.
@@ -218,6 +220,17 @@ func (s *Store) Roll(ctx context.Context, grace time.Duration) error {
 	return nil
 }
 
+// ShareCommits restarts the members of a fleet, one after the other, so that their partitions share commits at any rate of writes.
+func (s *Store) ShareCommits(ctx context.Context, grace time.Duration) error {
+	s.flags = []string{"--group-commit-above=1"}
+	return s.Roll(ctx, grace)
+}
+
+// SharedBatches is how many batches have shared a commit, at all members together.
+func (s *Store) SharedBatches(ctx context.Context) (int, error) {
+	return sum(ctx, s.members, "orlop_batches_shared_total")
+}
+
 // IsFleet says whether the store is several servers.
 func (s *Store) IsFleet() bool { return s.engine != nil }
 
@@ -318,7 +331,7 @@ func (s *Store) run(ctx context.Context, m *member) error {
 	}
 	logPath := filepath.Join(s.logDir, m.name+".log")
 	offset := fileSize(logPath)
-	if m.process, err = StartProcess(m.name, s.logDir, s.binary, args, nil); err != nil {
+	if m.process, err = StartProcess(m.name, s.logDir, s.binary, append(args, s.flags...), nil); err != nil {
 		return err
 	}
 	err = Poll(ctx, m.name+" is ready", m.process.Err, func(ctx context.Context) error {

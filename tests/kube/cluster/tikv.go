@@ -11,7 +11,9 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"time"
 )
 
 // tikv is the TiKV cluster that the servers of a fleet share: the one for tests, in memory. With ORLOP_TEST_PD
@@ -78,6 +80,13 @@ func (s *Store) TakeRegionDown(ctx context.Context, from, to string) error {
 		}
 	}
 	return nil
+}
+
+// DelayCommits has each commit take so much longer, until [Store.MendRegions].
+func (s *Store) DelayCommits(ctx context.Context, delay time.Duration) error {
+	ms := strconv.FormatInt(delay.Milliseconds(), 10)
+	_, err := s.engine.order(ctx, "inject", url.Values{"method": {"KvPrewrite"}, "kind": {"delay"}, "ms": {ms}, "count": {"1000000"}})
+	return err
 }
 
 // MendRegions ends all faults of the engine.
