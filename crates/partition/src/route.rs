@@ -1,24 +1,30 @@
 //! Which partitions a transaction touches. It may have 150,000 ranges over a thousand of them: none is walked for each.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use layout::map::PartitionMap;
-use model::{Op, Txn};
+use model::{KeyRange, Op, Txn};
 
-/// The places in the map of the partitions that some way through `txn` reads or writes; the first one when there is none.
-pub(crate) fn touched(txn: &Txn, map: &PartitionMap) -> BTreeSet<usize> {
+/// The places in the map of the partitions that some way through one of `txns` reads or writes, in order. One that touches none
+/// counts for the first.
+pub(crate) fn touched<'a>(txns: impl IntoIterator<Item = &'a Txn>, map: &PartitionMap) -> Vec<usize> {
     let mut stretches = Vec::new();
-    visit(txn, map, &mut |stretch| stretches.push(stretch));
+    for txn in txns {
+        let before = stretches.len();
+        visit(txn, map, &mut None, &mut |stretch| {
+            stretches.extend(Some(stretch).filter(|it| !it.is_empty()))
+        });
+        if stretches.len() == before {
+            stretches.push(0..1);
+        }
+    }
     stretches.sort_unstable_by_key(|stretch| stretch.start);
-    let (mut places, mut done) = (BTreeSet::new(), 0);
+    let (mut places, mut done) = (Vec::with_capacity(stretches.len().min(map.count())), 0);
     for stretch in stretches {
         places.extend(map.places_in(stretch.start.max(done)..stretch.end));
         done = done.max(stretch.end);
     }
-    if places.is_empty() {
-        places.insert(0);
-    }
+    places.sort_unstable();
     places
 }
 
@@ -29,7 +35,7 @@ pub(crate) fn only_touched(txn: &Txn, map: &PartitionMap) -> Option<usize> {
         return Some(0);
     }
     let (mut first, mut are_several) = (None, false);
-    visit(txn, map, &mut |stretch| {
+    visit(txn, map, &mut None, &mut |stretch| {
         for place in map.places_in(stretch).take(2) {
             are_several |= *first.get_or_insert(place) != place;
         }
@@ -37,24 +43,41 @@ pub(crate) fn only_touched(txn: &Txn, map: &PartitionMap) -> Option<usize> {
     (!are_several).then_some(first.unwrap_or(0))
 }
 
-/// Shows the [stretch](PartitionMap::stretch) of each compare and operation.
-fn visit(txn: &Txn, map: &PartitionMap, touch: &mut impl FnMut(Range<usize>)) {
-    for compare in &txn.compares {
-        touch(map.stretch(&compare.range));
-    }
+/// Shows the [stretch](PartitionMap::stretch) of each compare and operation, but not of the `last` single key again: each of
+/// Kubernetes' transactions names one key two or three times.
+fn visit<'a>(
+    txn: &'a Txn,
+    map: &PartitionMap,
+    last: &mut Option<&'a [u8]>,
+    touch: &mut impl FnMut(Range<usize>),
+) {
+    let of_key =
+        |key, last: &mut Option<_>| (last.replace(key) != Some(key)).then(|| map.stretch_of_key(key));
+    let of_range = |range: &'a KeyRange, last: &mut _| match range.is_single() {
+        true => of_key(range.start(), last),
+        false => Some(map.stretch(range)),
+    };
+    txn.compares.iter().filter_map(|compare| of_range(&compare.range, last)).for_each(&mut *touch);
     for op in txn.success.iter().chain(&txn.failure) {
-        match op {
-            Op::Range(range) => touch(map.stretch(&range.range)),
-            Op::Put(put) => touch(map.stretch_of_key(put.key.as_slice())),
-            Op::Delete(delete) => touch(map.stretch(&delete.range)),
-            Op::Txn(nested) => visit(nested, map, touch),
-        }
+        let stretch = match op {
+            Op::Range(range) => of_range(&range.range, last),
+            Op::Put(put) => of_key(put.key.as_slice(), last),
+            Op::Delete(delete) => of_range(&delete.range, last),
+            Op::Txn(nested) => {
+                visit(nested, map, last, touch);
+                continue;
+            }
+        };
+        stretch.into_iter().for_each(&mut *touch);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use model::{Key, KeyRange, RangeOp, Revision};
+    use std::collections::BTreeSet;
+
+    use model::{Key, RangeOp, Revision};
+    use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
@@ -62,20 +85,29 @@ mod tests {
     proptest! {
         #[test]
         fn a_transaction_touches_the_partitions_that_have_a_key_of_one_of_its_ranges(
-            splits in proptest::collection::vec(2..30u8, 0..8),
-            ranges in proptest::collection::vec((1..30u8, 1..31u8), 0..5),
+            splits in vec(2..30u8, 0..8),
+            // Without an end it is one key.
+            txns in vec(vec((1..30u8, proptest::option::of(1..31u8)), 0..5), 1..4),
         ) {
             let key = |byte| Key::new(vec![byte]).unwrap();
             // One after the other, so that places are not in the order of keys.
             let split = |map: PartitionMap, &at| map.split(&key(at), Revision::FIRST).unwrap_or(map);
             let map = splits.iter().fold(PartitionMap::default(), split);
-            let read = |&(start, end)| Op::Range(RangeOp::of(KeyRange::between(&key(start), key(end).bytes().clone())));
-            let txn = Txn { failure: ranges.iter().map(read).collect(), ..Txn::default() };
-            let keys = ranges.iter().flat_map(|&(start, end)| start..end);
-            let mut places = BTreeSet::from_iter(keys.map(|byte| map.place_of(&[byte])));
-            places.extend(places.is_empty().then_some(0));
-            prop_assert_eq!(only_touched(&txn, &map), places.first().copied().filter(|_| places.len() == 1));
-            prop_assert_eq!(touched(&txn, &map), places);
+            let read = |&(start, end): &(u8, Option<u8>)| Op::Range(RangeOp::of(match end {
+                Some(end) => KeyRange::between(&key(start), key(end).bytes().clone()),
+                None => KeyRange::single(&key(start)),
+            }));
+            let (mut batch, mut of_batch) = (Vec::new(), BTreeSet::new());
+            for ranges in txns {
+                let txn = Txn { failure: ranges.iter().map(read).collect(), ..Txn::default() };
+                let keys = ranges.iter().flat_map(|&(start, end)| start..end.unwrap_or(start + 1));
+                let mut places = BTreeSet::from_iter(keys.map(|byte| map.place_of(&[byte])));
+                places.extend(places.is_empty().then_some(0));
+                prop_assert_eq!(only_touched(&txn, &map), places.first().copied().filter(|_| places.len() == 1));
+                batch.push(txn);
+                of_batch.extend(places);
+                prop_assert_eq!(touched(&batch, &map), Vec::from_iter(of_batch.iter().copied()));
+            }
         }
     }
 }

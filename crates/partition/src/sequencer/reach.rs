@@ -1,6 +1,5 @@
 //! Which logs a sequencer writes, and how it gets hold of them.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -82,7 +81,7 @@ impl Sequencer {
 
     /// Completes when a command was given up, or one of these logs behind those `in_hand` is out of reach. A batch that is stuck holds its
     /// log for as long as a region is down, and nobody writes to those that are held while that one is waited for.
-    async fn waits_in_vain(&self, commands: &[Command], places: &BTreeSet<usize>, in_hand: &AtomicUsize) {
+    async fn waits_in_vain(&self, commands: &[Command], places: &[usize], in_hand: &AtomicUsize) {
         loop {
             self.shared.clock.sleep(LOOK_AGAIN_AFTER).await;
             let mut wanted = places.iter().skip(in_hand.load(Ordering::Relaxed));
@@ -187,11 +186,14 @@ async fn hold_all(logs: Vec<SharedLog>, in_hand: &AtomicUsize) -> Option<Vec<Hel
     Some(held)
 }
 
-/// The places of the partitions that some command reads or writes.
-pub(super) fn touched_by(commands: &[Command], map: &PartitionMap) -> BTreeSet<usize> {
-    let places = commands.iter().flat_map(|command| match command {
-        Command::Txn(txn, _) => touched(txn, map),
-        Command::DeleteAttached(..) => (0..map.count()).collect(),
+/// The places of the partitions that some command reads or writes, in order.
+pub(super) fn touched_by(commands: &[Command], map: &PartitionMap) -> Vec<usize> {
+    let txns = commands.iter().map(|command| match command {
+        Command::Txn(txn, _) => Some(txn),
+        Command::DeleteAttached(..) => None,
     });
-    places.collect()
+    match txns.collect::<Option<Vec<_>>>() {
+        Some(txns) => touched(txns, map),
+        None => (0..map.count()).collect(),
+    }
 }

@@ -1,11 +1,11 @@
 //! Commits a round that was evaluated, and then publishes it or takes it back.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use base::Failure;
 use bytes::Bytes;
 use engine::{Batch, BatchClass, Write};
+use foldhash::{HashMap, HashMapExt, HashSet, HashSetExt};
 use layout::log::{Body, PartitionId, Slot};
 use layout::{KeySpace, Packer};
 use model::{Change, ChangeKind, Event, Key, Revision};
@@ -60,7 +60,7 @@ impl Sequencer {
         if held.len() == 1 {
             return vec![Body::Changes(changes.collect())];
         }
-        let mut of_partition: HashMap<_, Vec<Change>> = HashMap::new();
+        let mut of_partition: HashMap<_, Vec<Change>> = HashMap::with_capacity(held.len());
         self.shared.look_up(|map| {
             for change in changes {
                 let place = map.place_of(change.key.as_slice());
