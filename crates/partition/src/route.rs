@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use layout::map::PartitionMap;
-use model::{KeyRange, Op, Txn};
+use model::{DeleteOp, Op, PutOp, RangeOp, Txn};
 
 /// The places in the map of the partitions that some way through one of `txns` reads or writes, in order. One that touches none
 /// counts for the first.
@@ -11,9 +11,7 @@ pub(crate) fn touched<'a>(txns: impl IntoIterator<Item = &'a Txn>, map: &Partiti
     let mut stretches = Vec::new();
     for txn in txns {
         let before = stretches.len();
-        visit(txn, map, &mut None, &mut |stretch| {
-            stretches.extend(Some(stretch).filter(|it| !it.is_empty()))
-        });
+        visit(txn, map, &mut |stretch| stretches.extend(Some(stretch).filter(|it| !it.is_empty())));
         if stretches.len() == before {
             stretches.push(0..1);
         }
@@ -35,7 +33,7 @@ pub(crate) fn only_touched(txn: &Txn, map: &PartitionMap) -> Option<usize> {
         return Some(0);
     }
     let (mut first, mut are_several) = (None, false);
-    visit(txn, map, &mut None, &mut |stretch| {
+    visit(txn, map, &mut |stretch| {
         for place in map.places_in(stretch).take(2) {
             are_several |= *first.get_or_insert(place) != place;
         }
@@ -43,32 +41,27 @@ pub(crate) fn only_touched(txn: &Txn, map: &PartitionMap) -> Option<usize> {
     (!are_several).then_some(first.unwrap_or(0))
 }
 
-/// Shows the [stretch](PartitionMap::stretch) of each compare and operation, but not of the `last` single key again: each of
-/// Kubernetes' transactions names one key two or three times.
-fn visit<'a>(
-    txn: &'a Txn,
-    map: &PartitionMap,
-    last: &mut Option<&'a [u8]>,
-    touch: &mut impl FnMut(Range<usize>),
-) {
-    let of_key =
-        |key, last: &mut Option<_>| (last.replace(key) != Some(key)).then(|| map.stretch_of_key(key));
-    let of_range = |range: &'a KeyRange, last: &mut _| match range.is_single() {
-        true => of_key(range.start(), last),
-        false => Some(map.stretch(range)),
-    };
-    txn.compares.iter().filter_map(|compare| of_range(&compare.range, last)).for_each(&mut *touch);
+/// Shows the [stretch](PartitionMap::stretch) of each compare, and of each operation that the first compare does not cover: a
+/// transaction of Kubernetes compares one key, and names it once or twice more.
+fn visit(txn: &Txn, map: &PartitionMap, touch: &mut impl FnMut(Range<usize>)) {
+    for compare in &txn.compares {
+        touch(map.stretch(&compare.range));
+    }
+    let compared = txn.compares.first().map(|compare| &compare.range);
     for op in txn.success.iter().chain(&txn.failure) {
-        let stretch = match op {
-            Op::Range(range) => of_range(&range.range, last),
-            Op::Put(put) => of_key(put.key.as_slice(), last),
-            Op::Delete(delete) => of_range(&delete.range, last),
-            Op::Txn(nested) => {
-                visit(nested, map, last, touch);
-                continue;
+        match op {
+            Op::Range(RangeOp { range, .. }) | Op::Delete(DeleteOp { range, .. }) => {
+                if compared != Some(range) {
+                    touch(map.stretch(range));
+                }
             }
-        };
-        stretch.into_iter().for_each(&mut *touch);
+            Op::Put(PutOp { key, .. }) => {
+                if !compared.is_some_and(|range| range.contains(key.as_slice())) {
+                    touch(map.stretch_of_key(key.as_slice()));
+                }
+            }
+            Op::Txn(nested) => visit(nested, map, touch),
+        }
     }
 }
 
@@ -76,11 +69,35 @@ fn visit<'a>(
 mod tests {
     use std::collections::BTreeSet;
 
-    use model::{Key, RangeOp, Revision};
+    use model::{
+        Compare, CompareOperator, CompareTarget, Key, KeyRange, LeaseId, PutLease, PutValue, Revision,
+    };
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn what_is_compared_hides_no_other_key_of_a_transaction() {
+        let key = |name: &'static str| Key::new(name).unwrap();
+        let map = PartitionMap::split_at(&[key("b"), key("c")]).unwrap();
+        let (operator, target) = (CompareOperator::Equal, CompareTarget::Version(0));
+        let compare = Compare { range: KeyRange::single(&key("b")), operator, target };
+        let put = |name| {
+            let (value, lease) = (PutValue::Set("".into()), PutLease::Set(LeaseId::NONE));
+            Op::Put(PutOp { key: key(name), value, lease, return_previous: false })
+        };
+        let read = |range| Op::Range(RangeOp::of(range));
+        for (op, places) in [
+            (put("b"), &[1][..]),
+            (put("c"), &[1, 2]),
+            (read(compare.range.clone()), &[1]),
+            (read(KeyRange::from(&key("b"))), &[1, 2]),
+        ] {
+            let txn = Txn { compares: vec![compare.clone()], success: vec![op], ..Txn::default() };
+            assert_eq!(touched([&txn], &map), places);
+        }
+    }
 
     proptest! {
         #[test]
