@@ -354,6 +354,22 @@ async fn the_silence_before_a_lost_takeover_does_not_count_against_who_has_writt
     assert_eq!(engine.within(LEASE.beat(), leading).await, Some(Ok(())));
 }
 
+/// As that of another candidate's takeover.
+#[tokio::test]
+async fn the_silence_before_a_lost_takeover_is_no_reason_to_clear_a_lock_that_has_come_since() {
+    let engine = Arc::<Troubled>::default();
+    let _dead = leader_of(1, &engine).await;
+    let (_next, candidate, way) = follower(&engine, 1).await;
+    way.script_commits([CommitFault::Refused]);
+    let mut leading = pin!(candidate.lead());
+    while way.counts().refused == 0 {
+        assert_eq!(engine.within(Duration::from_millis(1), &mut leading).await, None);
+    }
+    engine.is_locked.send_replace(true);
+    assert_eq!(engine.within(LEASE.length / 2, &mut leading).await, None);
+    assert!(*engine.is_locked.borrow());
+}
+
 #[tokio::test]
 async fn a_candidate_stops_reading_the_logs_when_a_stream_has_brought_what_it_lacked() {
     let engine = Arc::<Troubled>::default();
