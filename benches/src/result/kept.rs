@@ -56,10 +56,11 @@ const KUBEBRAIN: [(&str, &str, f64, f64); 3] = [
     ("kubebrain/insert-read", "insert and read, together", 30_428.0, 17_200.0),
     ("kubebrain/delete", "delete", 4_889.0, 10_858.0),
 ];
-const STALLS: [(&str, &str); 3] = [
+const STALLS: [(&str, &str); 4] = [
     ("expiry/updates", "100,000 keys of 100 leases expire at once"),
     ("expiry/small-leases", "100,000 leases of one key do"),
     ("compaction/updates", "compaction every 30 s"),
+    ("compaction/pods", "one that frees two versions of 150,000 pods"),
 ];
 const BELOW: [(&str, &str); 3] = [
     ("raw/records", "making the records, which the next two include"),
@@ -80,7 +81,7 @@ const LATENCIES: [(&str, &str); 6] = [
     ("busy/event", "until a watcher at each server has it"),
     ("busy/get", "a get beside them"),
 ];
-const PAIR: [&str; 3] = ["", "Orlop", "etcd 3.7.3"];
+const PAIR: [&str; 3] = ["", "Orlop", "etcd"];
 
 type Number = fn(&Measurement) -> Option<f64>;
 
@@ -209,9 +210,8 @@ impl Results {
     fn stalls(&self) -> String {
         let line = |(row, name): (&str, &str)| {
             let worst = |system| {
-                ["worst p99.9 ms, quiet", "worst p99.9 ms, then"].map(|when| {
-                    grouped(self.spread(row, system, |it| it.extra.get(when).copied()).unwrap().median)
-                })
+                ["worst p99.9 ms, quiet", "worst p99.9 ms, then"]
+                    .map(|when| self.spread(row, system, |it| it.extra.get(when).copied()).unwrap().text(0))
             };
             std::iter::once(name.to_owned()).chain(worst("orlop")).chain(worst("etcd")).collect()
         };
@@ -250,7 +250,7 @@ impl Results {
     }
 
     fn start(&self) -> Vec<String> {
-        let row = ("start/clean", "start with 1,000,000 keys, one round");
+        let row = ("start/clean", "start with 1,000,000 keys");
         self.pair(row, |it| Some(it.seconds), |seconds| format!("{seconds:.1} s"))
     }
 
@@ -326,24 +326,24 @@ fn over_a_network() -> String {
 
 #[test]
 fn the_tables_of_the_documents_are_those_of_the_run() {
-    let run = kept("default");
+    let (run, background) = (kept("default"), kept("background"));
     let stores = [("orlop", "Orlop"), ("etcd", "etcd")];
     let fleets = [("tikv-1", "1 server"), ("tikv-2", "2"), ("tikv-3", "3"), ("tikv-4", "4")];
     let together = [("watch-start/together", "an event delivered")];
     let tables = [
         ("goals", goals(&run)),
         ("since", goals(&kept("since"))),
-        ("start", goals(&kept("start"))),
         ("objects", run.side_by_side(&SINGLE, &[("floor", "floor"), stores[0], stores[1], ("kine", "kine")])),
         ("lists", run.side_by_side(&SEVERAL, &stores)),
         ("ranges", kept("ranges").ranges()),
         ("fleets", run.side_by_side(&SINGLE[..4], &fleets)),
-        ("sizes", run.by_size(&[("orlop", "")])),
+        ("partitions-goals", goals(&kept("by-partitions"))),
         ("fleet-sizes", kept("fleet-sizes").by_size(&[("tikv-1", "1 server: "), ("tikv-3", "3: ")])),
         ("both-sizes", kept("sizes").by_size(&[("orlop", "1 partition: "), ("orlop-1000", "1,000: ")])),
         ("both-sizes-goals", goals(&kept("sizes"))),
         ("kubebrain", run.beside_kubebrain()),
-        ("stalls", run.stalls()),
+        ("stalls", background.stalls()),
+        ("stalls-goals", goals(&background)),
         ("volume", kept("volume").for_volume()),
         ("below", run.below()),
         ("every", kept("every").of_every_store()),
@@ -351,7 +351,6 @@ fn the_tables_of_the_documents_are_those_of_the_run() {
         ("rest", kept("rest").of_every_store()),
         ("every-goals", goals(&kept("every"))),
         ("further-goals", goals(&kept("further"))),
-        ("trained", goals(&kept("trained"))),
         (
             "together",
             kept("together").side_by_side(&together, &[stores[0], stores[1], ("tikv-3", "three on TiKV")]),
@@ -377,13 +376,13 @@ fn the_plots_of_the_documents_are_those_of_the_run() {
         draw(file.path());
         fs::read_to_string(file.path()).unwrap()
     };
-    let (run, mut few) = (kept("default"), kept("default"));
+    let (sizes, partitions, mut few) = (kept("sizes"), kept("by-partitions"), kept("default"));
     // Beside the bars of kine nothing would be seen of the others.
     let is_shown = |it: &Measurement| ["floor", "orlop", "etcd"].contains(&it.system.as_str());
     few.measurements.retain(|it| is_shown(it) && IN_README.iter().any(|(row, _)| it.row == *row));
     have([
         ("docs/performance.svg", drawn(&|file| plot(&few, file).unwrap())),
-        ("docs/sizes.svg", drawn(&|file| assert!(growth(&run, Over::Keys, file).unwrap()))),
-        ("docs/partitions.svg", drawn(&|file| assert!(growth(&run, Over::Partitions, file).unwrap()))),
+        ("docs/sizes.svg", drawn(&|file| assert!(growth(&sizes, Over::Keys, file).unwrap()))),
+        ("docs/partitions.svg", drawn(&|file| assert!(growth(&partitions, Over::Partitions, file).unwrap()))),
     ]);
 }
