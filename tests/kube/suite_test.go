@@ -53,13 +53,22 @@ var everyday = []part{
 	{"CompactedHistoryIsGone", compactedHistoryIsGone},
 }
 
-// TestKubernetes starts one control plane on one server and runs every part on it.
+// asBefore138 has kube-apiserver ask the store as it did up to 1.37: for each get, for the object behind a conflict, and for the
+// previous value of each event. Programs of another release are left as they are.
+func asBefore138() []string {
+	if os.Getenv(binaries.Given) != "" {
+		return nil
+	}
+	return []string{"--feature-gates=ConsistentGetFromCache=false,WatchFromStorageWithoutPrevKV=false"}
+}
+
+// TestKubernetes starts one control plane on one server and runs every part on it, with the requests of older releases.
 func TestKubernetes(t *testing.T) {
 	kind, err := cluster.KindFromEnvironment()
 	if err != nil {
 		t.Fatal(err)
 	}
-	startSuite(t, kind).run(everyday, []part{
+	startSuite(t, kind, asBefore138()...).run(everyday, []part{
 		{"CrashOfTheStoreLosesNothing", crashOfTheStoreLosesNothing},
 		{"ReadinessChecksAllPassAtTheEnd", readinessChecksAllPass},
 	})
@@ -91,7 +100,7 @@ func (s *suite) run(lists ...[]part) {
 }
 
 // startSuite builds the programs when they are missing, starts everything, and arranges its end.
-func startSuite(t *testing.T, kind cluster.Kind) *suite {
+func startSuite(t *testing.T, kind cluster.Kind, apiServerFlags ...string) *suite {
 	t.Helper()
 	ctx := t.Context()
 	dir, err := os.MkdirTemp("", "orlop-kube-")
@@ -107,7 +116,7 @@ func startSuite(t *testing.T, kind cluster.Kind) *suite {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := cluster.Start(ctx, kind, binDir, dir)
+	c, err := cluster.Start(ctx, kind, binDir, dir, apiServerFlags...)
 	t.Cleanup(func() {
 		c.Stop()
 		if t.Failed() {

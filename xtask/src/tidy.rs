@@ -1,8 +1,9 @@
 //! The rules of the house that no other tool checks: file sizes, leftovers, machine paths, the first line of every crate,
-//! and the links and the table of contents of the documentation.
+//! the links and the table of contents of the documentation, and one version of each Go module.
 
 mod files;
 mod links;
+mod modules;
 mod rules;
 
 use crate::context::Context;
@@ -12,6 +13,7 @@ pub(crate) fn run(context: &Context) -> Result<(), String> {
     let files = files::read(&context.root)?;
     let mut problems: Vec<String> = files.iter().flat_map(rules::text).collect();
     problems.extend(links::check(&files, &context.root));
+    problems.extend(modules::check(&files));
     if problems.is_empty() {
         return Ok(());
     }

@@ -86,6 +86,26 @@ func TestTheKubernetesClientsLifeOfAnObject(t *testing.T) {
 	}
 }
 
+// Since 1.38 kube-apiserver reads nothing behind a conflict. It waits until its cache has the revision of the answer, and fails the
+// request if the object is unchanged there.
+func TestAConflictWithoutAReadNamesARevisionAtWhichTheObjectHasChanged(t *testing.T) {
+	p := start(t)
+	const key = "/registry/pods/default/web"
+	stale, deletion := []*pb.Compare{modEquals(key, 2)}, &pb.DeleteRangeRequest{Key: []byte(key)}
+	conflictsAt := func(revision int64) {
+		t.Helper()
+		for _, op := range []*pb.RequestOp{opPut(key, "late"), opDel(deletion)} {
+			answer := p.txn.ok(&pb.TxnRequest{Compare: stale, Success: []*pb.RequestOp{op}})
+			if answer.Succeeded || len(answer.Responses) != 0 || answer.Header.Revision != revision {
+				t.Fatalf("expected a conflict at revision %d: %v", revision, answer)
+			}
+		}
+	}
+	p.put.ok(put(key, "1"))
+	conflictsAt(p.put.ok(put(key, "2")).Header.Revision)
+	conflictsAt(p.del.ok(deletion).Header.Revision)
+}
+
 func TestTheKubernetesClientsListsAndCounts(t *testing.T) {
 	p := start(t)
 	etcd, orlop := p.etcd.kubernetes(t), p.orlop.kubernetes(t)

@@ -20,7 +20,7 @@ import (
 )
 
 // Version is the Kubernetes release that is built; it must be the one that go.mod requires.
-const Version = "v1.37.4"
+const Version = "v1.38.0"
 
 // Names lists the programs that Ensure provides.
 var Names = []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"}

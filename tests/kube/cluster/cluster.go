@@ -12,6 +12,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 
 	"k8s.io/client-go/dynamic"
@@ -30,15 +31,17 @@ type Cluster struct {
 	dir         string
 	logDir      string
 	identity    *identity
+	flags       []string
 	controllers *Process
 	scheduler   *Process
 }
 
 // Start starts the store and a control plane on it, with the programs of binDir. All files are under dir,
 // but for the logs when ORLOP_KUBE_LOGS names a folder to keep them in.
-// The store is of this kind. On an error the returned cluster is still there to be stopped and asked for its logs.
-func Start(ctx context.Context, kind Kind, binDir, dir string) (*Cluster, error) {
-	c := &Cluster{binDir: binDir, dir: dir, logDir: os.Getenv("ORLOP_KUBE_LOGS")}
+// The store is of this kind, and each apiserver gets these flags. On an error the returned cluster is still there to be
+// stopped and asked for its logs.
+func Start(ctx context.Context, kind Kind, binDir, dir string, flags ...string) (*Cluster, error) {
+	c := &Cluster{binDir: binDir, dir: dir, flags: flags, logDir: os.Getenv("ORLOP_KUBE_LOGS")}
 	if c.logDir == "" {
 		c.logDir = filepath.Join(dir, "logs")
 	}
@@ -73,14 +76,14 @@ func Start(ctx context.Context, kind Kind, binDir, dir string) (*Cluster, error)
 // StartAPIServer starts one more apiserver on the same store; the caller stops it.
 func (c *Cluster) StartAPIServer(ctx context.Context, name string, extra ...string) (*APIServer, error) {
 	start := c.apiServer(name)
-	start.extra = extra
+	start.extra = slices.Concat(start.extra, extra)
 	return start.run(ctx)
 }
 
 func (c *Cluster) apiServer(name string) apiServerStart {
 	return apiServerStart{
 		name: name, binary: filepath.Join(c.binDir, "kube-apiserver"), logDir: c.logDir, identity: c.identity,
-		store: c.Store,
+		store: c.Store, extra: c.flags,
 	}
 }
 
