@@ -30,7 +30,9 @@
 //! ```
 
 mod pace;
+mod step;
 mod table;
 
 pub use pace::{ExpiryPace, REVOCATIONS_MAX};
+pub use step::{STEP_KEYS_MAX, StepSize};
 pub use table::{ApplyError, LeaseState, LeaseTable, Renewal, TimeLeft};

@@ -16,7 +16,7 @@ import (
 // operation that the two answer differently for a reason is not sent to either: the reasons are in the list of excuses.
 // Whatever is not here is compared: every field, every revision, the code and the text of every error.
 //
-// A lease of several keys would belong here: Orlop deletes its keys in steps of 128, each at a revision of its own, etcd all
+// A lease of several keys would belong here: Orlop deletes its keys in steps of up to 128, each at a revision of its own, etcd all
 // of them at one. A stream has fewer keys than that, so that the leases of a stream end in one step.
 
 // firstChosenLease is the first name of a lease whose id the store chooses: the ids are random numbers, so that a stream

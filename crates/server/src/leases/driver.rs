@@ -2,14 +2,15 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Failure, Shutdown};
+use base::{Clock, Failure, Shutdown, Turn, Window};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use layout::system::Alarm;
-use lease::{ExpiryPace, REVOCATIONS_MAX};
+use lease::{ExpiryPace, REVOCATIONS_MAX, STEP_KEYS_MAX, StepSize};
 use model::LeaseId;
+use parking_lot::Mutex;
 use partition::{Store, SystemFailure};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tracing::{debug, warn};
 
@@ -17,10 +18,8 @@ use super::{Request, Shared};
 use crate::error::EtcdError;
 use crate::failure;
 
-/// One step of a revocation deletes at most this many keys, at one revision: as many as a transaction may have
-/// operations, so that a lease with very many keys holds nobody up.
-const KEYS_PER_STEP: usize = 128;
 /// So many keys of expired leases are being deleted at a time, in each partition: a client's write waits for all that share its batch.
+/// That is two full steps, and it stays two where these are smaller.
 const EXPIRING_KEYS_MAX: usize = 256;
 /// Leases with so few keys, as those of locks and elections, wait for no turn: all that expire at a time have no more together.
 const FEW_KEYS: usize = EXPIRING_KEYS_MAX / REVOCATIONS_MAX;
@@ -58,10 +57,25 @@ pub(super) struct Driver {
     pace_of_large: ExpiryPace,
     /// Those of them that there is no room for yet.
     large: VecDeque<LeaseId>,
-    /// A permit for each of [`EXPIRING_KEYS_MAX`]; never closed.
-    turns: Arc<Semaphore>,
+    turns: Arc<Turns>,
     work: FuturesUnordered<BoxFuture<'static, (LeaseId, End)>>,
     under_way: HashMap<LeaseId, UnderWay>,
+}
+
+/// Expired leases with many keys take turns.
+struct Turns {
+    /// Of [`EXPIRING_KEYS_MAX`].
+    window: Window,
+    size: Mutex<StepSize>,
+}
+
+impl Turns {
+    /// A turn for a lease that had so many `keys` when its revocation began, and how many of them to delete in it.
+    async fn take(&self, keys: usize) -> (Turn, usize) {
+        let size = self.size.lock().keys();
+        let turn = self.window.take(keys.min(size) * STEP_KEYS_MAX / size).await;
+        (turn, if keys <= STEP_KEYS_MAX { STEP_KEYS_MAX } else { size })
+    }
 }
 
 /// Why a lease is revoked, which says what it counts towards.
@@ -90,7 +104,7 @@ impl Driver {
             pace: ExpiryPace::new(),
             pace_of_large: ExpiryPace::new(),
             large: VecDeque::new(),
-            turns: Arc::new(Semaphore::new(EXPIRING_KEYS_MAX)),
+            turns: Arc::new(Turns { window: Window::new(EXPIRING_KEYS_MAX), size: Mutex::default() }),
             work: FuturesUnordered::new(),
             under_way: HashMap::new(),
         }
@@ -175,12 +189,12 @@ impl Driver {
     }
 
     fn begin(&mut self, lease: LeaseId, cause: Cause, by: Option<oneshot::Sender<Result<(), Status>>>) {
-        let keys = self.store.keys.attached_count(lease);
-        let of_a_step = u32::try_from(keys.min(KEYS_PER_STEP)).expect("a step has few keys");
-        let turns = (cause == Cause::ExpiredLarge).then(|| (self.turns.clone(), of_a_step));
+        let turns = (cause == Cause::ExpiredLarge).then(|| self.turns.clone());
         self.under_way.insert(lease, UnderWay { cause, by, joined: Vec::new() });
-        let store = self.store.clone();
-        self.work.push(async move { (lease, revoke(&store, lease, turns).await) }.boxed());
+        let (store, clock) = (self.store.clone(), self.shared.clock.clone());
+        self.work.push(
+            async move { (lease, revoke(&store, clock.as_ref(), lease, turns.as_deref()).await) }.boxed(),
+        );
     }
 
     fn ended(&mut self, lease: LeaseId, end: End) {
@@ -227,20 +241,26 @@ impl Driver {
     }
 }
 
-/// Marks the lease, deletes its keys in steps, each with so many permits of `turns`, then lets it vanish. May be done again from
+/// Marks the lease, deletes its keys in steps, each in one of the `turns` if there are any, then lets it vanish. May be done again from
 /// any point.
-async fn revoke(store: &Store, lease: LeaseId, turns: Option<(Arc<Semaphore>, u32)>) -> End {
+async fn revoke(store: &Store, clock: &dyn Clock, lease: LeaseId, turns: Option<&Turns>) -> End {
     match store.system.begin_revoke(lease).await {
         Ok(()) => {}
         Err(SystemFailure::LeaseNotFound) => return End::Unknown,
         Err(failure) => return End::Failed(failure::system(failure)),
     }
+    let keys = store.keys.attached_count(lease);
     loop {
-        let _turn = OptionFuture::from(turns.as_ref().map(|(turns, keys)| turns.acquire_many(*keys))).await;
+        let (_turn, count) = OptionFuture::from(turns.map(|turns| turns.take(keys))).await.unzip();
         if store.system.is_raised(Alarm::Corrupt) {
             return End::Begun(EtcdError::Corrupt.into());
         }
-        match store.keys.delete_attached(lease, KEYS_PER_STEP).await {
+        let begun = clock.now();
+        let detached = store.keys.delete_attached(lease, count.unwrap_or(STEP_KEYS_MAX)).await;
+        if let Some(turns) = turns {
+            turns.size.lock().took(clock.now().saturating_sub(begun));
+        }
+        match detached {
             Ok(detached) if detached.left == 0 => break,
             // Nothing can be attached any more, so that the steps come to an end.
             Ok(_) => tokio::task::yield_now().await,

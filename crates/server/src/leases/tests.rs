@@ -43,9 +43,48 @@ async fn leader(clock: &Arc<ManualClock>, engine: Arc<FaultEngine>) -> (Store, L
 }
 
 async fn attach_key(store: &Store, lease: LeaseId) {
-    let (key, value) = (Key::new("k").unwrap(), PutValue::Set("".into()));
+    attach(store, lease, "k".to_owned()).await;
+}
+
+async fn attach(store: &Store, lease: LeaseId, key: String) {
+    let (key, value) = (Key::new(key).unwrap(), PutValue::Set("".into()));
     let put = PutOp { key, value, lease: PutLease::Set(lease), return_previous: false };
     store.keys.txn(Txn::only(Op::Put(put))).await.unwrap();
+}
+
+/// How many keys go at each revision when a lease of so many expires, and each commit takes this time.
+async fn steps_of_expiry(keys: usize, commit: Duration) -> Vec<usize> {
+    let (clock, lease) = (Arc::new(ManualClock::default()), LeaseId(1));
+    let passing = clock.clone();
+    let delay = move |time| {
+        passing.advance(time);
+        std::future::ready(()).boxed()
+    };
+    let engine = Arc::new(FaultEngine::with_delay(engine(&clock, Arc::default()), Arc::new(delay)));
+    let (store, leases, _tasks) = leader(&clock, engine.clone()).await;
+    store.system.grant(lease, LeaseTtl::clamped(1, 1).unwrap()).await.unwrap();
+    for number in 0..keys {
+        attach(&store, lease, number.to_string()).await;
+    }
+    let first = store.keys.published().next();
+    engine.script_commits(vec![CommitFault::Delay(commit); keys]);
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(leases.renew(&[lease], Duration::from_secs(60)).await.unwrap(), [None]);
+    let events = store.keys.events(first, &KeyRange::all()).await.unwrap().events;
+    assert_eq!(events.len(), keys);
+    events.chunk_by(|one, next| one.change.revision == next.change.revision).map(<[_]>::len).collect()
+}
+
+#[tokio::test]
+async fn a_lease_of_128_keys_expires_at_one_revision_and_a_larger_one_in_small_steps() {
+    assert_eq!(steps_of_expiry(128, Duration::ZERO).await, [128]);
+    assert_eq!(steps_of_expiry(144, Duration::ZERO).await, [16; 9]);
+}
+
+#[tokio::test]
+async fn the_steps_of_an_expiry_grow_where_commits_are_slow() {
+    let steps = steps_of_expiry(6000, Duration::from_millis(20)).await;
+    assert_eq!((steps.first(), steps.iter().max()), (Some(&16), Some(&128)), "{steps:?}");
 }
 
 #[tokio::test]

@@ -48,7 +48,22 @@ async fn a_lease_is_granted_with_a_random_id_or_the_one_asked_for() {
 }
 
 #[tokio::test]
-async fn an_expired_lease_takes_its_keys_with_it_in_steps_of_128() {
+async fn a_lease_that_is_revoked_takes_its_keys_with_it_in_steps_of_128() {
+    let server = TestServer::start().await;
+    let lease = grant(&server, 0, 10).await;
+    for key in 0..300 {
+        put_on(&server, lease, &format!("k{key}")).await;
+    }
+    let before = server.revision().await;
+    server.lease().lease_revoke(LeaseRevokeRequest { id: lease }).await.unwrap();
+    assert_eq!(keys_left(&server).await, 0);
+    assert_eq!(server.revision().await, before + 3, "one revision for each step");
+    server.stop().await;
+}
+
+/// The clock stands still, so that commits take no time (ADR 0061).
+#[tokio::test]
+async fn an_expired_lease_takes_its_keys_with_it_in_steps_of_16() {
     let server = TestServer::start().await;
     let lease = grant(&server, 0, 10).await;
     for key in 0..300 {
@@ -61,7 +76,7 @@ async fn an_expired_lease_takes_its_keys_with_it_in_steps_of_128() {
     server.clock.advance(Duration::from_millis(1));
     eventually(|| async { (time_to_live(&server, lease).await.ttl == -1).then_some(()) }).await;
     assert_eq!(keys_left(&server).await, 1);
-    assert_eq!(server.revision().await, before + 3, "one revision for each step");
+    assert_eq!(server.revision().await, before + 19, "one revision for each step");
     server.stop().await;
 }
 
