@@ -2,6 +2,7 @@
 
 mod kept;
 mod log_ends;
+mod progress;
 mod read_ahead;
 mod shared_steps;
 mod step_ends;
@@ -76,7 +77,9 @@ impl Shared {
         ahead: &mut ReadAhead,
     ) -> Result<EventsPage, ReadFailure> {
         let (from, all) = (*revisions.start(), KeyRange::all());
-        let (_, end) = self.read_logs(revisions, &all, ahead).await?;
+        let snapshot = self.engine.snapshot().await?;
+        let (_, end) = self.read_logs(snapshot.as_ref(), revisions, &all, ahead).await?;
+        drop(snapshot);
         self.events_of_step(from, self.step_of(ahead, (from, end), &all), ReadClass::Normal).await
     }
 
@@ -156,14 +159,14 @@ impl Shared {
     /// them, and how far a log is known that has no more, where that is beyond its last change.
     async fn read_logs(
         &self,
+        snapshot: &dyn Snapshot,
         revisions: RangeInclusive<Revision>,
         range: &KeyRange,
         ahead: &mut ReadAhead,
     ) -> Result<(PartitionMap, Option<Revision>), ReadFailure> {
-        let snapshot = self.engine.snapshot().await?;
-        let read = self.read_logs_in(snapshot.as_ref(), &revisions, range, ahead).await;
+        let read = self.read_logs_in(snapshot, &revisions, range, ahead).await;
         // Read last in the same snapshot: what was missing above is then known to be compacted.
-        match self.values.compacted_in(snapshot.as_ref()).await? {
+        match self.values.compacted_in(snapshot).await? {
             Some(compacted) if *revisions.start() < compacted => Err(ReadFailure::Compacted(compacted)),
             _ => read,
         }

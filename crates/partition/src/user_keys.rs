@@ -371,7 +371,8 @@ impl UserKeys {
     }
 
     /// What happened in `range` from `from` on: the next step's worth. Those who ask for the same share the reads of the engine; for
-    /// that `range` is kept for a while, and should have memory of its own.
+    /// that `range` is kept for a while, and should have memory of its own. Reads of the logs take turns: others wait for a call
+    /// that is not polled.
     pub async fn events(&self, from: Revision, range: &KeyRange) -> Result<EventsPage, ReadFailure> {
         self.shared.events(from, range).await
     }

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use base::{Clock, TaskKind};
+use base::{Clock, TaskKind, Window};
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
 use model::{KeyRange, RangeEnd, Revision};
 use parking_lot::Mutex;
 
 use super::kept::Kept;
+use super::progress::Progress;
 use super::read_ahead::{ChangesPage, ReadAhead};
 use super::{EVENT_BYTES_PER_STEP_MAX, EventsPage, logs_of};
 use crate::claims::Claims;
@@ -30,14 +31,19 @@ const KEPT_TIME_MAX: Duration = Duration::from_secs(10);
 /// For so long a watcher waits for another one that reads just what it needs. That takes some twenty round trips where a slot has to
 /// be looked for; a read that fails may take ten seconds, which must not add up from one watcher to the next.
 const STEP_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The steps that are reading have so many logs together, and a page of up to 1 MiB of each. One with more goes alone.
+const LOGS_UNDER_WAY_MAX: usize = 16;
+/// A step that has had no answer for so long most likely waits for a region, and goes on without its turn.
+const STEP_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// What watchers have read of the logs lately, and are reading.
-#[derive(Default)]
 pub(crate) struct SharedSteps {
     /// Locked for a look or a note.
     lately: Arc<Mutex<Option<Lately>>>,
     events: Claims<(KeyRange, Revision)>,
     logs: Claims<(BTreeSet<PartitionId>, Revision)>,
+    /// Of [`LOGS_UNDER_WAY_MAX`].
+    turns: Window,
 }
 
 struct Lately {
@@ -46,6 +52,17 @@ struct Lately {
     pages: Kept<PartitionId, Arc<ChangesPage>>,
     events: Kept<KeyRange, Arc<EventsPage>>,
     used_at: Duration,
+}
+
+impl Default for SharedSteps {
+    fn default() -> SharedSteps {
+        SharedSteps {
+            lately: Arc::default(),
+            events: Claims::default(),
+            logs: Claims::default(),
+            turns: Window::new(LOGS_UNDER_WAY_MAX),
+        }
+    }
 }
 
 impl SharedSteps {
@@ -118,21 +135,40 @@ impl Shared {
     ) -> Result<ReadAhead, ReadFailure> {
         let find =
             || self.kept_pages(from, range)?.into_iter().map(|(log, page)| Some((log, page?))).collect();
-        let read = async {
-            // Those that will soon be used up are read with it, also complete ones: each may end at another revision.
-            let kept = self.kept_pages(from, range).into_iter().flatten();
-            let lasting = kept.filter_map(|(log, page)| Some((log, page.filter(|it| it.lasts_from(from))?)));
-            let mut ahead = ReadAhead::from_iter(lasting);
-            // Asked before the snapshot is taken, which may hold a batch that is durable but not published yet.
-            let (map, _) = self.read_logs(from..=self.published(), range, &mut ahead).await?;
-            if self.shared_steps.keep_pages(map, &ahead, self.clock.now()) {
-                self.forget_steps_when_unused();
-            }
-            Ok(ahead)
-        };
         // As this process knows them, which only decides who waits for whom.
         let logs = self.look_up(|map| logs_of(map, range, from));
-        self.shared_steps.logs.find_or_read((logs, from), (self.clock.as_ref(), deadline), find, read).await
+        let (steps, count) = (&self.shared_steps, logs.len());
+        let read = async {
+            let turn = steps.turns.take(count).await;
+            // Those before it in the line may have read its revision with their own.
+            if let Some(kept) = find() {
+                return Ok(kept);
+            }
+            let progress = Progress::new(self.clock.as_ref());
+            turn.run(self.read_pages(from, range, &progress), progress.stalled_for(STEP_SILENCE_MAX)).await
+        };
+        steps.logs.find_or_read((logs, from), (self.clock.as_ref(), deadline), find, read).await
+    }
+
+    /// Reads those pages of a step that are not kept, and keeps them.
+    async fn read_pages(
+        &self,
+        from: Revision,
+        range: &KeyRange,
+        progress: &Progress<'_>,
+    ) -> Result<ReadAhead, ReadFailure> {
+        // Those that will soon be used up are read with it, also complete ones: each may end at another revision.
+        let kept = self.kept_pages(from, range).into_iter().flatten();
+        let lasting = kept.filter_map(|(log, page)| Some((log, page.filter(|it| it.lasts_from(from))?)));
+        let mut ahead = ReadAhead::from_iter(lasting);
+        // Asked before the snapshot is taken, which may hold a batch that is durable but not published yet.
+        let revisions = from..=self.published();
+        let snapshot = progress.of(self.engine.snapshot().await?);
+        let (map, _) = self.read_logs(&snapshot, revisions, range, &mut ahead).await?;
+        if self.shared_steps.keep_pages(map, &ahead, self.clock.now()) {
+            self.forget_steps_when_unused();
+        }
+        Ok(ahead)
     }
 
     fn forget_steps_when_unused(&self) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base::{Clock, ManualClock, SeededRandom, Shutdown, Supervisor};
 use bytes::Bytes;
-use engine::fault::FaultEngine;
+use engine::fault::{Delay, FaultEngine};
 use engine::{Direction, Engine, KeySpan, MemoryEngine, Scan};
 use layout::log::{LogRecord, PartitionId, Slot};
 use layout::meta::Reclaimed;
@@ -97,11 +97,15 @@ impl Machine {
         Machine::process_by(Arc::new(EagerClock::default()), engine, random, settings).await
     }
 
-    /// One whose time, and that of its engine, passes only as the test says.
+    /// One whose time, and that of its engine, passes only as the test says. A delay of [`Duration::MAX`] never ends.
     pub async fn start_by(clock: Arc<ManualClock>, settings: Settings) -> Machine {
         let shared = clock.clone();
-        let engine =
-            Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new().with_time(move || shared.now()))));
+        let delay: Delay = Arc::new(|time| match time {
+            Duration::MAX => Box::pin(std::future::pending()),
+            _ => Box::pin(tokio::task::yield_now()),
+        });
+        let memory = Arc::new(MemoryEngine::new().with_time(move || shared.now()));
+        let engine = Arc::new(FaultEngine::with_delay(memory, delay));
         Machine::process_by(clock, engine, Arc::new(SeededRandom::new(1)), settings).await.unwrap()
     }
 

@@ -1,6 +1,7 @@
 //! Watchers that read the logs do so together.
 
 use std::assert_matches;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use futures_util::future::join_all;
 use layout::map::PartitionMap;
 use model::{Event, KeyRange, Revision};
 use partition::{EventsPage, ReadFailure, Settings};
+use tokio::task::unconstrained;
 
 use crate::common::{Machine, forgetful, key, settle};
 use crate::steps::counting_reads;
@@ -46,14 +48,14 @@ fn revisions(events: &[Arc<Event>]) -> Vec<i64> {
     events.iter().map(|event| event.change.revision.get()).collect()
 }
 
-/// The first step of a watcher of all keys.
-async fn step(machine: &Machine) -> Result<EventsPage, ReadFailure> {
-    machine.store.keys.events(Revision::new(2), &KeyRange::all()).await
+/// A step of a watcher of all keys.
+async fn step(machine: &Machine, from: i64) -> Result<EventsPage, ReadFailure> {
+    machine.store.keys.events(Revision::new(from), &KeyRange::all()).await
 }
 
 /// One that has asked the engine, or waits for another one, and goes no further until it is polled.
-fn begun(machine: &Machine) -> impl Future<Output = Result<EventsPage, ReadFailure>> + Unpin {
-    let mut step = Box::pin(step(machine));
+fn begun(machine: &Machine, from: i64) -> impl Future<Output = Result<EventsPage, ReadFailure>> + Unpin {
+    let mut step = Box::pin(step(machine, from));
     assert!((&mut step).now_or_never().is_none());
     step
 }
@@ -163,16 +165,16 @@ async fn what_was_read_of_a_log_hides_nothing_that_is_written_or_split_off_later
 #[tokio::test]
 async fn what_was_read_is_told_to_nobody_once_it_is_compacted() {
     let (machine, _clock) = written(&[], &["k"], 5).await;
-    step(&machine).await.unwrap();
+    step(&machine, 2).await.unwrap();
     machine.store.system.compact(Revision::new(4)).await.unwrap();
-    assert_eq!(step(&machine).await.err(), Some(ReadFailure::Compacted(Revision::new(4))));
+    assert_eq!(step(&machine, 2).await.err(), Some(ReadFailure::Compacted(Revision::new(4))));
 }
 
 #[tokio::test]
 async fn the_failure_of_one_is_not_that_of_the_others_and_neither_is_its_end() {
     let (machine, _clock) = written(&[], &["k"], 5).await;
     machine.engine.script_reads([ReadFault::Delay(Duration::ZERO)]);
-    let (first, second, third) = (begun(&machine), begun(&machine), begun(&machine));
+    let (first, second, third) = (begun(&machine, 2), begun(&machine, 2), begun(&machine, 2));
     drop(first);
     machine.engine.script_reads([ReadFault::Unavailable]);
     assert_matches!(second.await, Err(ReadFailure::Unavailable(_)));
@@ -183,9 +185,66 @@ async fn the_failure_of_one_is_not_that_of_the_others_and_neither_is_its_end() {
 async fn one_that_is_stuck_is_waited_for_only_for_a_while() {
     let (machine, clock) = written(&[], &["k"], 5).await;
     machine.engine.script_reads([ReadFault::Delay(Duration::ZERO)]);
-    let (_stuck, other) = (begun(&machine), begun(&machine));
+    let (_stuck, other) = (begun(&machine, 2), begun(&machine, 2));
     clock.advance(Duration::from_secs(2));
     assert_eq!(other.await.unwrap().events.len(), 5);
+}
+
+/// So many steps, each from another revision on, and how many of them have asked the engine.
+async fn crowd(
+    machine: &Machine,
+    count: i64,
+) -> (Vec<impl Future<Output = Result<EventsPage, ReadFailure>> + Unpin>, u64) {
+    // Else the runtime would have some of them wait, for the sake of other tasks.
+    let begin = unconstrained(async { Vec::from_iter((2..2 + count).map(|from| begun(machine, from))) });
+    counting_reads(machine, begin).await
+}
+
+#[tokio::test]
+async fn the_steps_that_ask_the_engine_at_once_have_16_logs_together_or_are_alone() {
+    for (logs, at_once) in [(1, 16), (4, 4), (100, 1)] {
+        let splits = Vec::from_iter((1..logs).map(|number| format!("b{number:02}")));
+        let splits = Vec::from_iter(splits.iter().map(String::as_str));
+        let (machine, _clock) = written(&splits, &["a"], 200).await;
+        let (steps, asking) = crowd(&machine, 150).await;
+        assert_eq!(asking, at_once, "of {logs} logs");
+        for (from, page) in (2..).zip(join_all(steps).await) {
+            let page = page.unwrap();
+            assert!(!page.events.is_empty());
+            assert_eq!(revisions(&page.events), Vec::from_iter(from..=page.through.get()));
+        }
+    }
+}
+
+#[tokio::test]
+async fn who_has_waited_for_its_turn_reads_no_slot_that_was_read_meanwhile() {
+    let ((machine, _clock), quiet) = (written(&[], &["k"], 100).await, KeyRange::single(&key("quiet")));
+    let (before, _) = crowd(&machine, 16).await;
+    let mut last = pin!(machine.store.keys.events(Revision::new(70), &quiet));
+    assert!((&mut last).now_or_never().is_none());
+    join_all(before).await;
+    let (page, reads) = counting_reads(&machine, last).await;
+    assert_eq!((page.unwrap().through.get(), reads), (80, 0));
+}
+
+#[tokio::test]
+async fn a_step_keeps_its_turn_however_old_it_is_until_it_has_had_no_answer_for_a_second() {
+    let (machine, clock) = written(&[], &["k"], 100).await;
+    let (mut steps, _) = crowd(&machine, 16).await;
+    machine.engine.heal();
+    let mut other = begun(&machine, 90);
+    let mut is_other_told_after = async |millis, next: Option<Duration>| {
+        clock.advance(Duration::from_millis(millis));
+        settle().await;
+        machine.engine.script_reads(next.map(ReadFault::Delay));
+        assert!((&mut steps[0]).now_or_never().is_none());
+        (&mut other).now_or_never().is_some()
+    };
+    for next in [Duration::ZERO, Duration::ZERO, Duration::ZERO, Duration::MAX] {
+        assert!(!is_other_told_after(400, Some(next)).await);
+    }
+    assert!(!is_other_told_after(999, None).await);
+    assert!(is_other_told_after(1, None).await);
 }
 
 #[tokio::test]
@@ -197,9 +256,9 @@ async fn the_memory_is_given_back_when_nobody_has_read_the_logs_for_a_while() {
         event.upgrade().is_some()
     };
     for _ in 0..2 {
-        let event = Arc::downgrade(&step(&machine).await.unwrap().events[0]);
+        let event = Arc::downgrade(&step(&machine, 2).await.unwrap().events[0]);
         assert!(is_kept_after(9, &event).await);
-        step(&machine).await.unwrap();
+        step(&machine, 2).await.unwrap();
         assert!(is_kept_after(9, &event).await, "it was used again");
         assert!(!is_kept_after(1, &event).await);
     }
