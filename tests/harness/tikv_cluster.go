@@ -3,6 +3,7 @@ package harness
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -158,7 +159,8 @@ func askJSON(url string, request, answer any) error {
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s %s: %s", method, url, response.Status)
+		reason, _ := io.ReadAll(io.LimitReader(response.Body, 1<<10))
+		return fmt.Errorf("%s %s: %s: %s", method, url, response.Status, strings.TrimSpace(string(reason)))
 	}
 	return json.NewDecoder(response.Body).Decode(&answer)
 }

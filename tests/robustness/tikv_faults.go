@@ -171,6 +171,7 @@ type operator map[string]any
 // operate asks PD for something until it has happened to the key's region: PD refuses while it has other plans for that.
 func (r *run) operate(key, name string, done func(harness.Region) bool, of func(harness.Region) operator) {
 	r.Helper()
+	var refusal string
 	harness.Eventually(r.T, "PD has carried out "+name, func() bool {
 		region := r.regionOf(key)
 		if done(region) {
@@ -178,7 +179,10 @@ func (r *run) operate(key, name string, done func(harness.Region) bool, of func(
 		}
 		request := of(region)
 		request["name"] = name
-		_ = r.fleet.tikv.AskPD("operators", request, nil)
+		if err := r.fleet.tikv.AskPD("operators", request, nil); err != nil && err.Error() != refusal {
+			refusal = err.Error()
+			r.Logf("%s is refused: %s", name, refusal)
+		}
 		r.pause(askAgainAfter)
 		return false
 	})
