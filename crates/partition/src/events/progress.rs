@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base::Clock;
 use bytes::Bytes;
-use engine::{Direction, KeySpan, ReadError, Scan, ScanPage, Snapshot};
+use engine::{ReadError, Scan, ScanPage, Snapshot};
 use parking_lot::Mutex;
 
 /// When a step has begun, or last had an answer from the engine.
@@ -58,14 +58,5 @@ impl Snapshot for Observed<'_> {
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
         self.progress.made(self.snapshot.scan(scan).await)
-    }
-
-    async fn first(
-        &self,
-        span: KeySpan,
-        direction: Direction,
-        values: bool,
-    ) -> Result<Option<(Bytes, Bytes)>, ReadError> {
-        self.progress.made(self.snapshot.first(span, direction, values).await)
     }
 }
