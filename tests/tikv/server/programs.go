@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
@@ -25,7 +24,7 @@ ratio-threshold = 0.9
 
 // programs are one process each of the real PD and the real TiKV. They end with this process.
 type programs struct {
-	// pd is PD's address, status that of TiKV's metrics.
+	// pd is PD's address, status that of TiKV's status server.
 	pd, status string
 	// dir has their data and their logs.
 	dir     string
@@ -66,7 +65,11 @@ func (p *programs) start(pd, tikv string) error {
 		return err
 	}
 	// TiKV listens there last.
-	return awaitPage("http://"+p.status+"/status", func(string) bool { return true })
+	url := "http://" + p.status + "/status"
+	return await(url, func(ctx context.Context) bool {
+		_, err := askHTTP(ctx, http.MethodGet, url, nil)
+		return err == nil
+	})
 }
 
 func (p *programs) spawn(name, program string, arguments ...string) error {
@@ -81,13 +84,15 @@ func (p *programs) spawn(name, program string, arguments ...string) error {
 }
 
 // awaitCollection returns when TiKV has heard of the safe point, for which it asks every 10 s, and has gone through its regions.
+//
+// Not by its metrics: these have the new safe point before they say that it is at work.
 func (p *programs) awaitCollection(safePoint uint64) error {
-	url := "http://" + p.status + "/metrics"
-	err := awaitPage(url, func(page string) bool { return metric(page, "tikv_gcworker_autogc_safe_point") >= float64(safePoint) })
-	if err != nil {
-		return err
-	}
-	return awaitPage(url, func(page string) bool { return metric(page, `tikv_gcworker_autogc_status{state="idle"}`) == 1 })
+	log := filepath.Join(p.dir, "tikv.log")
+	return await("a collection in "+log, func(context.Context) bool {
+		said, _ := os.ReadFile(log)
+		_, since, _ := strings.Cut(string(said), fmt.Sprintf("safe_point=%d]", safePoint))
+		return strings.Contains(since, "auto gc finishes")
+	})
 }
 
 func (p *programs) stop() {
@@ -100,21 +105,13 @@ func (p *programs) stop() {
 	}
 }
 
-// metric is the value of one on a page in Prometheus' format; 0 if it is not there.
-func metric(page, name string) float64 {
-	_, rest, _ := strings.Cut(page, "\n"+name+" ")
-	text, _, _ := strings.Cut(rest, "\n")
-	value, _ := strconv.ParseFloat(text, 64)
-	return value
-}
-
-func awaitPage(url string, isRight func(page string) bool) error {
+func await(what string, isThere func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(context.Background(), upstreamTime)
 	defer cancel()
 	for ; ctx.Err() == nil; time.Sleep(4 * tick) {
-		if page, err := askHTTP(ctx, http.MethodGet, url, nil); err == nil && isRight(page) {
+		if isThere(ctx) {
 			return nil
 		}
 	}
-	return fmt.Errorf("waiting for %s: %w", url, ctx.Err())
+	return fmt.Errorf("waiting for %s: %w", what, ctx.Err())
 }
