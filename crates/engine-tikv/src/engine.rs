@@ -14,7 +14,8 @@ use crate::client::Client;
 use crate::config::{Config, ConfigError};
 use crate::gc::{Collected, interval};
 use crate::limits::{
-    BACKGROUND_RECORDS, BULK_BATCH_BYTES_MIN, TIKV_BATCH_BYTES_MAX, TIKV_RECORD_KEY_BYTES_MAX,
+    BACKGROUND_RECORDS, BULK_BATCH_BYTES_MIN, BULK_READ_BYTES_MIN, TIKV_BATCH_BYTES_MAX,
+    TIKV_RECORD_KEY_BYTES_MAX,
 };
 use crate::pd::Pd;
 use crate::shared::{Shared, age, earlier, numbered};
@@ -150,15 +151,16 @@ impl Engine for TikvEngine {
         }
     }
 
-    async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+    async fn get_in_turn(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.check_open()?;
         // Before its turn, which it would keep from others.
         self.shared.await_regions_of(keys).await?;
         let (shared, size) = (self.shared.clone(), (keys.len(), bytes));
-        let read = get_unchanging(shared.clone(), keys.to_vec(), Lane::Bulk);
+        let lane = if bytes >= BULK_READ_BYTES_MIN { Lane::Bulk } else { Lane::Normal };
+        let read = get_unchanging(shared.clone(), keys.to_vec(), lane);
         self.shared
             .readers
-            .carry_out(async move { shared.bulk.run(&*shared.config.clock, size, read).await })
+            .carry_out(async move { shared.turns.run(&*shared.config.clock, size, read).await })
             .await
     }
 

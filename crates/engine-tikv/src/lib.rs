@@ -16,7 +16,6 @@
 //!
 //! Its tests need a TiKV cluster, and are behind the feature `cluster-tests`: `cargo xtask test --only unit`.
 
-mod bulk;
 mod client;
 mod commit;
 mod config;
@@ -45,6 +44,7 @@ mod standstill;
 mod tests;
 mod together;
 mod transaction;
+mod turns;
 mod unavailable;
 mod unreached;
 mod upkeep;

@@ -98,14 +98,20 @@ pub(crate) const PORTION_RECORDS_MIN: usize = 4;
 pub(crate) const READ_WIDTH_MAX: usize = 4;
 /// The records of a batch with so many bytes go over other connections than heartbeats and small batches.
 pub(crate) const BULK_BATCH_BYTES_MIN: usize = 64 << 10;
-/// A bulk read of up to so much is short, as that of one key is: less than a piece of a stream.
+/// And so do the reads of clients that ask for so many.
+pub(crate) const BULK_READ_BYTES_MIN: usize = 64 << 10;
+/// A read of less, and of [`SMALL_READ_KEYS_MAX`] at most, is small: a get, as a rule. Those that are under way have so many keys together.
+pub(crate) const KEYS_UNDER_WAY_MAX: usize = 512;
+/// Another one of up to so much is short, as that of one key is: less than a piece of a stream.
 pub(crate) const SHORT_READ_BYTES_MAX: usize = 256 << 10;
 /// What the short ones that are under way ask for together.
 pub(crate) const SHORT_READS_BYTES_MAX: usize = 4 << 20;
-/// And the others: the 8 MiB that one watch asks for at a time, with their keys. That is 75 ms of a network of 1 Gbit/s.
+/// A record counts there for so many at least: TiKV has to look for it, however small it is.
+pub(crate) const SHORT_RECORD_BYTES_MIN: usize = 1 << 10;
+/// What the others ask for: the 8 MiB that one watch asks for at a time, with their keys. That is 75 ms of a network of 1 Gbit/s.
 pub(crate) const LONG_READS_BYTES_MAX: usize = 9 << 20;
-/// For how long a bulk read counts as under way.
-pub(crate) const BULK_TURN_TIME_MAX: Duration = Duration::from_secs(1);
+/// For how long a read of a client counts as under way.
+pub(crate) const READ_TURN_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// An impatient commit or read that has taken so long asks whether its regions answer: a hundred times what one takes as a rule.
 pub(crate) const LOOK_AFTER: Duration = Duration::from_secs(1);

@@ -7,7 +7,6 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tikv_client::{Error, Timestamp, TimestampExt};
 use tokio::sync::Semaphore;
 
-use crate::bulk::BulkTurns;
 use crate::client::Client;
 use crate::config::Config;
 use crate::error::{busy, is_not_connected, text};
@@ -21,6 +20,7 @@ use crate::regions::Regions;
 use crate::retry::Tries;
 use crate::together::Together;
 use crate::transaction::Transactions;
+use crate::turns::ReadTurns;
 use crate::unreached::Unreached;
 
 /// What the engine and its snapshots have in common.
@@ -31,7 +31,7 @@ pub(crate) struct Shared {
     pub(crate) transactions: Transactions,
     pub(crate) prepared: Prepared<BoxFuture<'static, Option<Timestamp>>>,
     pub(crate) readers: Readers,
-    pub(crate) bulk: BulkTurns,
+    pub(crate) turns: ReadTurns,
     /// Those that ask PD for the time.
     time: Together<Timestamp>,
     pub(crate) recent: Recent,
@@ -56,7 +56,7 @@ impl Shared {
             pd,
             prepared: Prepared::new(),
             readers: Readers::new(),
-            bulk: BulkTurns::new(),
+            turns: ReadTurns::new(),
             time: Together::default(),
             recent: Recent::default(),
             regions: Regions::default(),

@@ -8,7 +8,6 @@
 )]
 
 mod answers;
-mod bulk;
 mod bundles;
 mod clock;
 mod cluster;
@@ -23,6 +22,7 @@ mod retention;
 mod size;
 mod standstill;
 mod tls;
+mod turns;
 mod unavailable;
 mod upkeep;
 mod waking;

@@ -51,7 +51,7 @@ struct Shared {
     delay: Option<Delay>,
     is_clock_silent: AtomicBool,
     prepared: Mutex<Option<Bytes>>,
-    bulk_bytes: AtomicUsize,
+    bytes_in_turn: AtomicUsize,
     snapshot_keys: AtomicUsize,
     /// Where no commit gets through, and whether that is known yet.
     down: Mutex<(UnavailableSpans, bool)>,
@@ -83,7 +83,7 @@ impl FaultEngine {
             delay,
             is_clock_silent: AtomicBool::new(false),
             prepared: Mutex::default(),
-            bulk_bytes: AtomicUsize::new(0),
+            bytes_in_turn: AtomicUsize::new(0),
             snapshot_keys: AtomicUsize::new(0),
             down: Mutex::default(),
         };
@@ -129,9 +129,9 @@ impl FaultEngine {
         self.shared.plan.lock().counts()
     }
 
-    /// The bytes that [`Engine::get_bulk`] was told of since the last call of this.
-    pub fn take_bulk_bytes(&self) -> usize {
-        self.shared.bulk_bytes.swap(0, Ordering::Relaxed)
+    /// The bytes that [`Engine::get_in_turn`] was told of since the last call of this.
+    pub fn take_bytes_in_turn(&self) -> usize {
+        self.shared.bytes_in_turn.swap(0, Ordering::Relaxed)
     }
 
     /// For how many keys [`Snapshot::get_many`] was asked since the last call.
@@ -275,8 +275,8 @@ impl Engine for FaultEngine {
         Ok(Box::new(FaultSnapshot { inner, shared: Arc::clone(&self.shared) }))
     }
 
-    async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
-        self.shared.bulk_bytes.fetch_add(bytes, Ordering::Relaxed);
+    async fn get_in_turn(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+        self.shared.bytes_in_turn.fetch_add(bytes, Ordering::Relaxed);
         self.get_many(keys).await
     }
 

@@ -52,10 +52,10 @@ pub trait Engine: Send + Sync + 'static {
         self.snapshot().await?.get_many(keys).await
     }
 
-    /// As [`Engine::get_many`], for what no write waits for and any number of clients may want at once, as lists. The records have about so
+    /// As [`Engine::get_many`], for what no write waits for and any number of clients may want at once: gets and lists. The records have about so
     /// many `bytes`. An engine may have such reads wait for one another, so that they leave room for all else; but for none whose caller
     /// does not poll it.
-    async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+    async fn get_in_turn(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
         let _ = bytes;
         self.get_many(keys).await
     }

@@ -57,8 +57,8 @@ impl<Name: Ord + Clone> Claims<Name> {
         (claim, own, Awaited(awaited))
     }
 
-    /// What `find` finds, or else what `read` answers, which is to leave it for others to find. Until `deadline` it waits for those who
-    /// read under the same name; where the first of them fails or is dropped, one other reads.
+    /// What `find` finds, or else what `read` answers, which is to leave it for others to find. It waits for who reads under the same name,
+    /// however long that takes: its own read would only queue behind that one. Where that fails or is dropped, one other reads; after `deadline` all do.
     pub(crate) async fn find_or_read<T, E>(
         &self,
         name: Name,
@@ -68,14 +68,14 @@ impl<Name: Ord + Clone> Claims<Name> {
     ) -> Result<T, E> {
         let mut waits_left = AWAITED_READS_MAX;
         loop {
-            let (_claim, own, awaited) = self.claim([(name.clone(), ())]);
+            let (_claim, own, mut awaited) = self.claim([(name.clone(), ())]);
             if let Some(found) = find() {
                 return Ok(found);
             }
             if !own.is_empty() || waits_left == 0 || clock.now() >= deadline {
                 return read.await;
             }
-            awaited.left(clock, deadline).await;
+            awaited.over().await;
             waits_left -= 1;
         }
     }
@@ -96,14 +96,15 @@ impl<Name: Ord> Drop for Claim<'_, Name> {
 }
 
 impl<T> Awaited<T> {
+    async fn over(&mut self) {
+        for (_, is_answered) in &mut self.0 {
+            let _or_closed = is_answered.changed().await;
+        }
+    }
+
     /// Waits for the others until `deadline`, and answers with what they have no answer for: they have failed, were dropped, or are late.
     pub(crate) async fn left(mut self, clock: &dyn Clock, deadline: Duration) -> Vec<T> {
-        let all_over = async {
-            for (_, is_answered) in &mut self.0 {
-                let _or_closed = is_answered.changed().await;
-            }
-        };
-        before(clock, deadline, all_over).await;
+        before(clock, deadline, self.over()).await;
         self.0
             .into_iter()
             .filter(|(_, is_answered)| !*is_answered.borrow())

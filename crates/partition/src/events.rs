@@ -2,9 +2,9 @@
 
 mod kept;
 mod log_ends;
-mod progress;
 mod read_ahead;
 mod shared_steps;
+mod silence;
 mod step_ends;
 
 use std::collections::BTreeSet;

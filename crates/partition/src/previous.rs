@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use base::Window;
 use bytes::Bytes;
 use model::Event;
 use parking_lot::Mutex;
@@ -18,16 +19,22 @@ use crate::state::Shared;
 const PREVIOUS_BYTES_MAX: usize = 16 << 20;
 /// For so long somebody waits for what others read, who may be stuck for a value that only they need.
 const CLAIM_WAIT_MAX: Duration = Duration::from_millis(250);
+/// So many look-ups are under way for events that memory no longer holds (ADR 0063).
+const LOOK_UPS_UNDER_WAY_MAX: usize = 16;
+/// For how long one counts as under way. Then it most likely waits for a region.
+const LOOK_UP_TURN_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// An event that does not keep what it replaced, and the key of the object record of that.
 type Missing<'a> = (&'a Arc<Event>, Bytes);
 
 /// Remembers which events keep what they replaced, and for which that is being read.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PreviousVersions {
     kept: Mutex<Kept>,
     /// By the addresses of the events: no other one has that while it is borrowed.
     claims: Claims<usize>,
+    /// Of [`LOOK_UPS_UNDER_WAY_MAX`].
+    turns: Window,
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +44,19 @@ struct Kept {
     bytes: usize,
 }
 
+impl Default for PreviousVersions {
+    fn default() -> PreviousVersions {
+        let turns = Window::new(LOOK_UPS_UNDER_WAY_MAX);
+        PreviousVersions { kept: Mutex::default(), claims: Claims::default(), turns }
+    }
+}
+
 impl PreviousVersions {
+    /// How many look-ups wait for a turn.
+    pub(crate) fn waiting(&self) -> usize {
+        self.turns.waiting()
+    }
+
     /// Has the event keep the version that it replaced, until others have taken its place.
     fn keep(&self, event: &Arc<Event>, replaced: Bytes) {
         let weight = event.weight() + replaced.len();
@@ -86,12 +105,20 @@ impl Shared {
     /// only where these get no answer. What is gone or damaged is left to [`Shared::previous`], which says so.
     pub(crate) async fn look_up_previous(&self, events: &[Arc<Event>]) -> Result<(), ReadFailure> {
         let replacing = events.iter().filter(|event| !event.change.previous.is_none());
-        let mut missing = Vec::from_iter(
+        let missing = Vec::from_iter(
             replacing.filter_map(|event| Some((event, self.previous_in_memory(event).err()?))),
         );
-        if missing.is_empty() {
-            return Ok(());
+        let Some((first, _)) = missing.first() else { return Ok(()) };
+        // All who keep up have the same events, so they read no more than is written. They are not to wait for those who do not.
+        if first.change.revision > self.state.read().history.floor() {
+            return self.share_previous(missing).await;
         }
+        let turn = self.previous.turns.take(1).await;
+        turn.run(self.share_previous(missing), self.clock.sleep(LOOK_UP_TURN_TIME_MAX)).await
+    }
+
+    /// Reads those that nobody has read meanwhile, or is reading, and waits for the others.
+    async fn share_previous(&self, mut missing: Vec<Missing<'_>>) -> Result<(), ReadFailure> {
         let deadline = self.clock.now() + CLAIM_WAIT_MAX;
         while !missing.is_empty() && self.clock.now() < deadline {
             let named = missing.into_iter().map(|missing| (Arc::as_ptr(missing.0).addr(), missing));

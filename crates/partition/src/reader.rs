@@ -55,7 +55,7 @@ impl Listed<'_> {
 
     /// Reads the answer.
     pub async fn load(self) -> Result<RangeOutcome, ReadFailure> {
-        self.load_as(ReadClass::Bulk).await
+        self.load_as(ReadClass::InTurn).await
     }
 
     pub(crate) async fn load_as(self, class: ReadClass) -> Result<RangeOutcome, ReadFailure> {
@@ -208,7 +208,7 @@ impl View {
 
     /// The second half: the encoded `KeyValue`s of what this view has found.
     pub async fn load_chunk(&self, ChunkKeys(found): ChunkKeys) -> Result<Vec<Bytes>, ReadFailure> {
-        self.shared.values.load(found, self.revision, ReadClass::Bulk).await
+        self.shared.values.load(found, self.revision, ReadClass::InTurn).await
     }
 
     /// The first keys in `range` with all that is known of them but their values, at most `keys_max`, and what is left of

@@ -45,7 +45,7 @@ pub(crate) const ROOM_BYTES_PER_PERMIT: usize = 1 << 10;
 
 const ROOM_PERMITS: usize = WAITING_BYTES_MAX / ROOM_BYTES_PER_PERMIT;
 
-/// What waits for the sequencers.
+/// What waits for the sequencers, or for a turn at the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiting {
     /// Transactions that it has not taken yet.
@@ -54,6 +54,8 @@ pub struct Waiting {
     pub bytes: usize,
     /// Batches that wait for their turns, or at the [`Gate`](crate::Gate).
     pub batches: usize,
+    /// Reads of the logs, and of the values before, that wait for their turns: those of watchers that are behind what memory holds.
+    pub history_reads: usize,
 }
 
 /// A handle on all user keys, whose partitions this process owns when it leads. Cheap to clone.
@@ -217,11 +219,12 @@ impl UserKeys {
         self.keys_in(&KeyRange::all())
     }
 
-    /// What waits for the partition's sequencer now.
+    /// What waits now.
     pub fn waiting(&self) -> Waiting {
         Waiting {
             txns: self.commands.waiting(),
             batches: self.shared.turns.waiting(),
+            history_reads: self.shared.shared_steps.waiting() + self.shared.previous.waiting(),
             bytes: ROOM_PERMITS.saturating_sub(self.room.available_permits()) * ROOM_BYTES_PER_PERMIT,
         }
     }

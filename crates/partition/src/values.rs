@@ -23,8 +23,6 @@ const FETCH_BYTES_MAX: usize = 4 << 20;
 const FETCH_RECORDS_MAX: usize = 1024;
 /// So many requests of one read are under way: a server that catches up has to read faster than all others write.
 const FETCHES_AT_ONCE_MAX: usize = 4;
-/// A request for less is not [`ReadClass::Bulk`], whoever it is for.
-const BULK_BYTES_MIN: usize = 64 << 10;
 /// More values than this at a time are a list's. They are kept only where they take the place of no others: a list that is
 /// larger than the cache would empty it, and find nothing there the next time.
 const KEPT_AT_ONCE_MAX: usize = 16;
@@ -47,8 +45,8 @@ pub(crate) enum ReadClass {
     Normal,
     /// See [`Engine::get_impatiently`].
     Impatient,
-    /// See [`Engine::get_bulk`].
-    Bulk,
+    /// See [`Engine::get_in_turn`].
+    InTurn,
 }
 
 /// A version whose value has to be read, and its place among all that were found.
@@ -178,9 +176,9 @@ impl Values {
         let bytes = missing.iter().map(|(_, found)| found.unread_bytes()).sum();
         // Without a snapshot: an object never changes, and once it is gone it does not come back.
         match class {
-            ReadClass::Bulk if bytes >= BULK_BYTES_MIN => self.engine.get_bulk(&keys, bytes).await,
-            ReadClass::Bulk | ReadClass::Normal => self.engine.get_many(&keys).await,
+            ReadClass::Normal => self.engine.get_many(&keys).await,
             ReadClass::Impatient => self.engine.get_impatiently(&keys).await,
+            ReadClass::InTurn => self.engine.get_in_turn(&keys, bytes).await,
         }
     }
 

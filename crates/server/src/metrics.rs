@@ -197,6 +197,8 @@ pub(crate) struct WatchMetrics {
     pub(crate) events: Counter,
     /// Steps through the past for watchers that are behind.
     pub(crate) history_reads: Counter,
+    /// Their reads that wait for a turn at the engine.
+    history_reads_waiting: Gauge,
 }
 
 impl WatchMetrics {
@@ -212,6 +214,8 @@ impl WatchMetrics {
         registry.register("etcd_debugging_mvcc_events", "Events put into responses", watch.events.clone());
         let help = "Steps through the past, in memory or the log, for watchers that are behind";
         registry.register("orlop_watch_history_reads", help, watch.history_reads.clone());
+        let help = "Reads of the logs, and of the values before, that wait for their turns at the engine";
+        registry.register("orlop_watch_history_reads_waiting", help, watch.history_reads_waiting.clone());
         watch
     }
 }

@@ -182,7 +182,7 @@ async fn reads_that_try_for_long_find_them_and_then_wait_for_them_without_asking
     engine.shared().transactions.unavailable().wait_for(|spans| spans.contains(&down[0])).await;
 
     let refused = Err(ReadError::Unavailable(UNAVAILABLE.to_owned()));
-    let large = |keys| engine.get_bulk(keys, LONG_READS_BYTES_MAX);
+    let large = |keys| engine.get_in_turn(keys, LONG_READS_BYTES_MAX);
     let (small_one, large_one, probed) =
         tokio::join!(engine.get_many(&down), large(&down), engine.probe(&down));
     assert_eq!((&small_one, &large_one), (&refused, &refused));

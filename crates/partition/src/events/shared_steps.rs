@@ -14,8 +14,8 @@ use model::{KeyRange, RangeEnd, Revision};
 use parking_lot::Mutex;
 
 use super::kept::Kept;
-use super::progress::Progress;
 use super::read_ahead::{ChangesPage, ReadAhead};
+use super::silence::Silence;
 use super::{EVENT_BYTES_PER_STEP_MAX, EventsPage, logs_of};
 use crate::claims::Claims;
 use crate::error::ReadFailure;
@@ -28,8 +28,8 @@ const KEPT_EVENT_BYTES_MAX: usize = 3 * EVENT_BYTES_PER_STEP_MAX;
 const KEPT_LOG_BYTES_MAX: usize = 16 << 20;
 /// So long after the last step all is given up. Watchers that have lost their server come back within seconds.
 const KEPT_TIME_MAX: Duration = Duration::from_secs(10);
-/// For so long a watcher waits for another one that reads just what it needs. That takes some twenty round trips where a slot has to
-/// be looked for; a read that fails may take ten seconds, which must not add up from one watcher to the next.
+/// A watcher waits for another one that reads just what it needs; behind one that has failed for a further one, unless it has waited
+/// for so long. A read that fails may take ten seconds, which must not add up from one watcher to the next.
 const STEP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The steps that are reading have so many logs together, and a page of up to 1 MiB of each. One with more goes alone.
 const LOGS_UNDER_WAY_MAX: usize = 16;
@@ -66,6 +66,11 @@ impl Default for SharedSteps {
 }
 
 impl SharedSteps {
+    /// How many steps wait for a turn.
+    pub(crate) fn waiting(&self) -> usize {
+        self.turns.waiting()
+    }
+
     /// Whether these are the first since all was given up.
     fn keep_pages(&self, map: PartitionMap, ahead: &ReadAhead, now: Duration) -> bool {
         let mut lately = self.lately.lock();
@@ -119,7 +124,7 @@ impl Shared {
             let step = self.step_of(&ahead, (from, Some(end)), range);
             // It has the changes of all keys, and the values may have to wait for a turn.
             drop(ahead);
-            let page = self.events_of_step(from, step, ReadClass::Bulk).await?;
+            let page = self.events_of_step(from, step, ReadClass::InTurn).await?;
             steps.keep_events(range, from, &page);
             Ok(page)
         };
@@ -144,8 +149,8 @@ impl Shared {
             if let Some(kept) = find() {
                 return Ok(kept);
             }
-            let progress = Progress::new(self.clock.as_ref());
-            turn.run(self.read_pages(from, range, &progress), progress.stalled_for(STEP_SILENCE_MAX)).await
+            let silence = Silence::new(self.clock.as_ref());
+            turn.run(self.read_pages(from, range, &silence), silence.reaches(STEP_SILENCE_MAX)).await
         };
         steps.logs.find_or_read((logs, from), (self.clock.as_ref(), deadline), find, read).await
     }
@@ -155,7 +160,7 @@ impl Shared {
         &self,
         from: Revision,
         range: &KeyRange,
-        progress: &Progress<'_>,
+        silence: &Silence<'_>,
     ) -> Result<ReadAhead, ReadFailure> {
         // Those that will soon be used up are read with it, also complete ones: each may end at another revision.
         let kept = self.kept_pages(from, range).into_iter().flatten();
@@ -163,7 +168,7 @@ impl Shared {
         let mut ahead = ReadAhead::from_iter(lasting);
         // Asked before the snapshot is taken, which may hold a batch that is durable but not published yet.
         let revisions = from..=self.published();
-        let snapshot = progress.of(self.engine.snapshot().await?);
+        let snapshot = silence.of(self.engine.snapshot().await?);
         let (map, _) = self.read_logs(&snapshot, revisions, range, &mut ahead).await?;
         if self.shared_steps.keep_pages(map, &ahead, self.clock.now()) {
             self.forget_steps_when_unused();

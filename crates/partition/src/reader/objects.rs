@@ -164,7 +164,7 @@ impl View {
         if range.is_single()
             && let Ok(key) = Key::new(range.start().clone())
         {
-            let versions = self.newest_version(snapshot.as_ref(), &key).await?.into_iter().collect();
+            let versions = self.newest_version(snapshot, &key).await?.into_iter().collect();
             return Ok(Scanned { range: range.clone(), until: None, versions, record_bytes: 0 });
         }
         let span = self.shared.space.object_span(range);
@@ -186,8 +186,7 @@ impl View {
             versions.push(Version { key, revision, object_key });
         }
         // The last key's versions may go on in the next step.
-        let until =
-            if page.next.is_none() { None } else { self.split_key(snapshot.as_ref(), &mut versions).await? };
+        let until = if page.next.is_none() { None } else { self.split_key(snapshot, &mut versions).await? };
         versions.retain(|version| version.revision <= self.revision);
         Ok(Scanned { range: range.clone(), until, versions, record_bytes: 0 })
     }
@@ -196,7 +195,7 @@ impl View {
     /// itself; then its newest version is looked up from behind. Returns where the next step begins.
     async fn split_key(
         &self,
-        snapshot: &dyn Snapshot,
+        snapshot: &Arc<dyn Snapshot>,
         versions: &mut Vec<Version>,
     ) -> Result<Option<Key>, ReadFailure> {
         let Some(Version { key, .. }) = versions.pop() else { return Ok(None) };
@@ -210,15 +209,17 @@ impl View {
     /// The newest version of `key` that is not above the revision, which may be a deletion.
     async fn newest_version(
         &self,
-        snapshot: &dyn Snapshot,
+        snapshot: &Arc<dyn Snapshot>,
         key: &Key,
     ) -> Result<Option<Version>, ReadFailure> {
         let space = &self.shared.space;
         let start = space.object_span(&KeyRange::single(key)).start;
         let end = space.object_key(key.as_slice(), self.revision.next());
         let span = KeySpan { start, end: Some(end) };
-        let newest = snapshot.first(span, Direction::Backward, false).await?;
-        let Some((object_key, _)) = newest else { return Ok(None) };
+        let scan =
+            Scan { direction: Direction::Backward, values: false, ..Scan::forward(span, 1, usize::MAX) };
+        let mut newest = self.shared.scan_turns.clone().scan(snapshot.clone(), scan).await?;
+        let Some((object_key, _)) = newest.records.pop() else { return Ok(None) };
         let (key, revision) = space.decode_object_key(&object_key)?;
         Ok(Some(Version { key, revision, object_key }))
     }

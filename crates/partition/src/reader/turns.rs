@@ -1,4 +1,4 @@
-//! Turns for the scans that tell a state which the index has forgotten (ADR 0046).
+//! Turns for the scans that tell a state which the index has forgotten (ADR 0046 and 0063).
 //!
 //! They bring few bytes, and cost the engine much time. After a start all lists that other servers have begun need them at once.
 
@@ -10,6 +10,8 @@ use engine::{ReadError, Scan, ScanPage, Snapshot};
 
 /// The scans that are under way ask for so many records together: those of four pages of a list.
 const SCANNED_RECORDS_MAX: usize = 16_384;
+/// One counts for so many at least, as the smallest step of a list does. That of a get asks for one record.
+const SCANNED_RECORDS_MIN: usize = 64;
 /// For how long a scan counts as under way. Then it most likely waits for a region.
 const SCAN_TURN_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -31,7 +33,7 @@ impl ScanTurns {
         scan: Scan,
     ) -> Result<ScanPage, ReadError> {
         let in_turn = async move {
-            let turn = self.window.take(scan.records_max).await;
+            let turn = self.window.take(scan.records_max.max(SCANNED_RECORDS_MIN)).await;
             turn.run(snapshot.scan(&scan), self.clock.sleep(SCAN_TURN_TIME_MAX)).await
         };
         in_own_task(in_turn)

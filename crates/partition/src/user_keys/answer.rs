@@ -38,7 +38,13 @@ impl CarriedOut<'_> {
         let Evaluated { revision, changed, branch } = self.evaluated;
         let loaded = match branch.ops.iter().map(with_nothing_to_load).collect() {
             Some(ops) => Ok(BranchOutcome { succeeded: branch.succeeded, ops }),
-            None => Loading { keys: self.keys, is_pinned: self.pin.is_some(), bytes: 0 }.branch(branch).await,
+            None => {
+                // A write must not run out of time behind readers: its client could not tell that it has happened.
+                let class = if changed { ReadClass::Normal } else { ReadClass::InTurn };
+                Loading { keys: self.keys, is_pinned: self.pin.is_some(), class, bytes: 0 }
+                    .branch(branch)
+                    .await
+            }
         };
         match loaded {
             Ok(branch) => Ok(TxnOutcome { revision, branch }),
@@ -73,6 +79,7 @@ struct Loading<'a> {
     keys: &'a UserKeys,
     /// Whether the transaction is pinned since it began.
     is_pinned: bool,
+    class: ReadClass,
     /// Of what was read so far.
     bytes: usize,
 }
@@ -102,16 +109,13 @@ impl Loading<'_> {
                 OpOutcome::Range { revision, outcome }
             }
             OpOutcome::Put { revision, previous } => {
-                let previous = values
-                    .load(previous.into_iter().collect(), revision.previous(), ReadClass::Normal)
-                    .await?
-                    .pop();
+                let previous =
+                    values.load(previous.into_iter().collect(), revision.previous(), self.class).await?.pop();
                 self.count(previous.as_slice())?;
                 OpOutcome::Put { revision, previous }
             }
             OpOutcome::Delete { revision, deleted, previous } => {
-                let previous =
-                    values.load_answer(previous, false, revision.previous(), ReadClass::Normal).await?;
+                let previous = values.load_answer(previous, false, revision.previous(), self.class).await?;
                 self.count(&previous)?;
                 OpOutcome::Delete { revision, deleted, previous }
             }
@@ -133,14 +137,14 @@ impl Loading<'_> {
         let shared = &self.keys.shared;
         match listing {
             Listing::Found { found, count } => {
-                finish(&op, found, count, (&shared.values, newest), ReadClass::Normal).await
+                finish(&op, found, count, (&shared.values, newest), self.class).await
             }
             // The transaction's own pin holds this state, even if it was compacted meanwhile.
             Listing::Older(revision) => {
                 let mut pin = shared.pins.pin(revision);
                 // Without one it may have been reclaimed before this process began to lead.
                 pin.counts &= self.is_pinned;
-                View::pinned(shared.clone(), newest, pin).list(&op).await?.load_as(ReadClass::Normal).await
+                View::pinned(shared.clone(), newest, pin).list(&op).await?.load_as(self.class).await
             }
         }
     }

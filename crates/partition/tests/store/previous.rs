@@ -11,8 +11,9 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use model::{Event, KeyRange};
 use partition::ReadFailure;
+use tokio::task::unconstrained;
 
-use crate::common::{Machine, forgetful, space};
+use crate::common::{Machine, forgetful, settle, space};
 use crate::steps::counting_reads;
 
 /// As it is counted: a snapshot, and the records.
@@ -115,4 +116,58 @@ async fn one_that_is_stuck_is_waited_for_only_for_a_moment() {
     clock.advance(Duration::from_millis(250));
     assert_eq!(other.now_or_never(), Some(Ok(events[1].previous())));
     assert!(all_keep_it(&events[1..]));
+}
+
+/// A look-up for each of these events, which goes no further until it is polled, and how many of them have asked the engine.
+async fn crowd<'a>(
+    machine: &'a Machine,
+    events: &'a [Arc<Event>],
+) -> (Vec<impl Future<Output = Result<(), ReadFailure>> + Unpin>, u64) {
+    let begin = |event| {
+        let mut look_up = Box::pin(machine.store.keys.look_up_previous(event));
+        assert!((&mut look_up).now_or_never().is_none());
+        look_up
+    };
+    // Else the runtime would have some of them wait, for the sake of other tasks.
+    let begun = unconstrained(async { Vec::from_iter(events.chunks(1).map(begin)) });
+    let crowd = counting_reads(machine, begun).await;
+    machine.engine.heal();
+    crowd
+}
+
+#[tokio::test]
+async fn sixteen_ask_at_once_for_events_of_the_log_and_who_keeps_up_does_not_wait_for_them() {
+    let (machine, _clock, events) = replaced(41).await;
+    let (of_log, in_memory) = events.split_at(40);
+    let (look_ups, asking) = crowd(&machine, of_log).await;
+    assert_eq!((asking, machine.store.keys.waiting().history_reads), (16, 24));
+    assert_eq!(machine.store.keys.look_up_previous(in_memory).now_or_never(), Some(Ok(())));
+    try_join_all(look_ups).await.unwrap();
+    assert!(all_keep_it(&events));
+}
+
+#[tokio::test]
+async fn however_long_many_have_waited_for_their_turns_they_take_one_read() {
+    let (machine, clock, events) = replaced(18).await;
+    let ((before, _), wanted) = (crowd(&machine, &events[..16]).await, &events[16..17]);
+    let mut all = Box::pin(try_join_all((0..20).map(|_| machine.store.keys.look_up_previous(wanted))));
+    assert!((&mut all).now_or_never().is_none());
+    clock.advance(Duration::from_secs(10));
+    drop(before);
+    assert_eq!(counting_reads(&machine, all).await, (Ok(vec![(); 20]), ONE_READ));
+}
+
+#[tokio::test]
+async fn one_that_is_stuck_has_its_turn_for_a_second() {
+    let (machine, clock, events) = replaced(18).await;
+    let (_before, _) = crowd(&machine, &events[..15]).await;
+    machine.engine.script_reads([ReadFault::Delay(Duration::MAX)]);
+    let look_up = |event| Box::pin(machine.store.keys.look_up_previous(event));
+    let (mut stuck, mut other) = (look_up(&events[15..16]), look_up(&events[16..17]));
+    for (millis, is_other_done) in [(0, false), (999, false), (1, true)] {
+        clock.advance(Duration::from_millis(millis));
+        settle().await;
+        assert!((&mut stuck).now_or_never().is_none());
+        assert_eq!((&mut other).now_or_never().is_some(), is_other_done);
+    }
 }

@@ -181,13 +181,29 @@ async fn the_failure_of_one_is_not_that_of_the_others_and_neither_is_its_end() {
     assert_eq!(third.await.unwrap().events.len(), 5);
 }
 
+/// In a crowd its values wait for their turn, and those of the other would queue behind them.
 #[tokio::test]
-async fn one_that_is_stuck_is_waited_for_only_for_a_while() {
+async fn one_that_is_slow_is_waited_for() {
     let (machine, clock) = written(&[], &["k"], 5).await;
     machine.engine.script_reads([ReadFault::Delay(Duration::ZERO)]);
-    let (_stuck, other) = (begun(&machine, 2), begun(&machine, 2));
+    let (slow, mut other) = (begun(&machine, 2), begun(&machine, 2));
+    clock.advance(Duration::from_secs(60));
+    settle().await;
+    assert!((&mut other).now_or_never().is_none());
+    slow.await.unwrap();
+    let (page, reads) = counting_reads(&machine, other).await;
+    assert_eq!((page.unwrap().events.len(), reads), (5, 0));
+}
+
+#[tokio::test]
+async fn behind_one_that_has_taken_long_in_vain_nobody_waits_for_a_further_one() {
+    let (machine, clock) = written(&[], &["k"], 5).await;
+    machine.engine.script_reads([ReadFault::Delay(Duration::ZERO), ReadFault::Delay(Duration::MAX)]);
+    let (first, mut stuck, third) = (begun(&machine, 2), begun(&machine, 2), begun(&machine, 2));
     clock.advance(Duration::from_secs(2));
-    assert_eq!(other.await.unwrap().events.len(), 5);
+    drop(first);
+    assert!((&mut stuck).now_or_never().is_none());
+    assert_eq!(third.now_or_never().unwrap().unwrap().events.len(), 5);
 }
 
 /// So many steps, each from another revision on, and how many of them have asked the engine.
@@ -208,6 +224,7 @@ async fn the_steps_that_ask_the_engine_at_once_have_16_logs_together_or_are_alon
         let (machine, _clock) = written(&splits, &["a"], 200).await;
         let (steps, asking) = crowd(&machine, 150).await;
         assert_eq!(asking, at_once, "of {logs} logs");
+        assert_eq!(machine.store.keys.waiting().history_reads as u64, 150 - at_once);
         for (from, page) in (2..).zip(join_all(steps).await) {
             let page = page.unwrap();
             assert!(!page.events.is_empty());

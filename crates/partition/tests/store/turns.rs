@@ -1,4 +1,4 @@
-//! What is large waits for its turn at the engine, and what is small or urgent does not (ADR 0046).
+//! Large batches and the reads of clients wait for their turns at the engine, and what is urgent does not (ADR 0046 and 0063).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -80,24 +80,30 @@ async fn a_batch_that_is_stuck_goes_on_without_its_turn() {
 }
 
 #[tokio::test]
-async fn large_reads_of_clients_are_bulk_unless_they_answer_a_transaction() {
+async fn reads_of_clients_take_turns_unless_they_answer_a_write() {
     let machine = Machine::start(Settings { cache_bytes_max: 0, ..forgetful() }).await;
     let (follower, _candidate) = machine.follower(2).await;
     let (from, newest) = (machine.put("a", &large()).await, machine.put("b", "small").await);
     let (keys, all) = (&machine.store.keys, KeyRange::all());
     let view = keys.view(ReadRevision::Latest).await.unwrap();
 
-    view.range(&RangeOp::of(KeyRange::single(&key("b")))).await.unwrap();
-    for revision in [ReadRevision::Latest, ReadRevision::At(from)] {
-        machine.txn(Txn::only(Op::Range(RangeOp { revision, ..RangeOp::of(all.clone()) }))).await.unwrap();
-    }
+    let lists = [ReadRevision::Latest, ReadRevision::At(from)]
+        .map(|revision| Op::Range(RangeOp { revision, ..RangeOp::of(all.clone()) }));
+    let mut write = Txn::only(put_op("c", "x", LeaseId::NONE));
+    write.success.extend(lists.clone());
+    machine.txn(write).await.unwrap();
     follower.store.replica().catch_up(newest).await.unwrap();
-    assert_eq!(machine.engine.take_bulk_bytes(), 0);
+    assert_eq!(machine.engine.take_bytes_in_turn(), 0);
 
+    view.range(&RangeOp::of(KeyRange::single(&key("b")))).await.unwrap();
+    assert!(machine.engine.take_bytes_in_turn() > "small".len());
     view.range(&RangeOp::of(all.clone())).await.unwrap();
     view.chunk(&all, ChunkLimits { keys_max: 1, bytes_max: 1, keys_only: false }).await.unwrap();
     keys.events(from, &all).await.unwrap();
-    assert_eq!(machine.engine.take_bulk_bytes() / LARGE_BYTES, 3);
+    for list in lists {
+        machine.txn(Txn::only(list)).await.unwrap();
+    }
+    assert_eq!(machine.engine.take_bytes_in_turn() / LARGE_BYTES, 5);
 }
 
 /// Tells the test of each batch, which passes when the sender is dropped.
@@ -165,6 +171,30 @@ async fn a_scan_of_an_old_state_waits_for_four_others_until_their_turns_lapse_po
     assert!(counts.iter_mut().all(|count| count.now_or_never().is_none()));
     clock.advance(Duration::from_secs(1));
     assert_eq!((&mut counts[4]).await, Ok(1));
+}
+
+#[tokio::test]
+async fn gets_of_an_old_state_take_turns_with_those_scans() {
+    let (clock, get) = (Arc::<ManualClock>::default(), RangeOp::of(KeyRange::single(&key("a"))));
+    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+    let keys = Store::open(world(engine.clone(), clock.clone(), 1), forgetful()).await.unwrap().keys;
+    let old = keys.txn(put("a", "1")).await.unwrap().revision;
+    for _ in 0..3 {
+        keys.txn(put("b", "1")).await.unwrap();
+    }
+    let view = keys.view(ReadRevision::At(old)).await.unwrap();
+    let mut stuck = Vec::new();
+    for (more, is_answered) in [(255, true), (1, false)] {
+        settle().await;
+        for _ in 0..more {
+            // A snapshot, and a scan that hangs.
+            engine.script_reads([ReadFault::Pass, ReadFault::Delay(Duration::from_secs(60))]);
+            stuck.push(Box::pin(view.range(&get)));
+            assert!(stuck.last_mut().unwrap().now_or_never().is_none());
+            settle().await;
+        }
+        assert_eq!(view.range(&get).now_or_never().is_some(), is_answered);
+    }
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ pub(crate) struct EngineMetrics {
     snapshot_secs: Histogram,
     get_secs: Histogram,
     get_many_secs: Histogram,
-    get_bulk_secs: Histogram,
+    get_in_turn_secs: Histogram,
     scan_secs: Histogram,
     unavailable: Counter,
     corrupt: Counter,
@@ -63,7 +63,7 @@ impl EngineMetrics {
         // 0.1 ms, what memory takes, to 13 s.
         let secs = || Histogram::of_durations(Duration::from_micros(100), 18);
         let reads = Family::<Label, Histogram>::new_with_constructor(secs);
-        let help = "How long a read takes, by what is asked: a record, several, many bytes with the wait for their turn, a step of a scan";
+        let help = "How long a read takes, by what is asked: a record, several, values for a client with the wait for their turn, a step of a scan";
         registry.register("orlop_engine_read_duration_seconds", help, reads.clone());
         let of_outcome = |outcome| commits.get_or_create_owned(&[("outcome", outcome)]);
         let of_reason = |reason| failed.get_or_create_owned(&[("reason", reason)]);
@@ -83,7 +83,7 @@ impl EngineMetrics {
             snapshot_secs: secs(),
             get_secs: of_call("get"),
             get_many_secs: of_call("get_many"),
-            get_bulk_secs: of_call("get_bulk"),
+            get_in_turn_secs: of_call("get_in_turn"),
             scan_secs: of_call("scan"),
             unavailable: of_reason("unavailable"),
             corrupt: of_reason("corrupt"),
@@ -196,9 +196,9 @@ impl Engine for MeasuredEngine {
         timed((metrics, clock.as_ref()), &metrics.get_many_secs, engine.get_impatiently(keys)).await
     }
 
-    async fn get_bulk(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+    async fn get_in_turn(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
         let MeasuredEngine { engine, metrics, clock } = self;
-        timed((metrics, clock.as_ref()), &metrics.get_bulk_secs, engine.get_bulk(keys, bytes)).await
+        timed((metrics, clock.as_ref()), &metrics.get_in_turn_secs, engine.get_in_turn(keys, bytes)).await
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
@@ -311,7 +311,7 @@ mod tests {
         let inner = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
         let engine = MeasuredEngine { engine: inner.clone(), metrics, clock };
         assert_eq!(
-            (engine.get_bulk(&["slot".into()], 10).await.unwrap(), inner.take_bulk_bytes()),
+            (engine.get_in_turn(&["slot".into()], 10).await.unwrap(), inner.take_bytes_in_turn()),
             (vec![None], 10)
         );
         inner.take_down([KeySpan { start: "x".into(), end: None }]);
@@ -339,7 +339,7 @@ mod tests {
             "orlop_engine_commit_records_sum 2.0",
             "orlop_engine_commit_bytes_sum 28.0",
             "orlop_engine_read_duration_seconds_count{call=\"get\"} 1",
-            "orlop_engine_read_duration_seconds_count{call=\"get_bulk\"} 1",
+            "orlop_engine_read_duration_seconds_count{call=\"get_in_turn\"} 1",
             "etcd_mvcc_db_open_read_transactions 1",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is missing in\n{text}");

@@ -195,6 +195,7 @@ impl ServerMetrics {
         let waiting = backend.store.keys.waiting();
         self.queue_txns.get_or_create(&USER_PARTITION).set(signed(waiting.txns));
         self.queue_bytes.get_or_create(&USER_PARTITION).set(signed(waiting.bytes));
+        backend.metrics.watch.history_reads_waiting.set(signed(waiting.history_reads));
         self.id.get_or_create(&[("server_id", format!("{:x}", backend.config.member_id))]).set(1);
     }
 }

@@ -9,7 +9,7 @@ use engine::{Batch, BatchClass, Engine};
 use futures_util::FutureExt;
 
 use super::cluster::Cluster;
-use crate::limits::{BULK_BATCH_BYTES_MIN, SHORT_READS_BYTES_MAX};
+use crate::limits::{BULK_BATCH_BYTES_MIN, BULK_READ_BYTES_MIN, SHORT_READS_BYTES_MAX};
 
 fn put(key: &Bytes, bytes: usize) -> Batch {
     let mut batch = Batch::new();
@@ -36,7 +36,8 @@ async fn what_is_large_has_connections_of_its_own_whose_failures_leave_the_other
     engine.get_many(&keys).await.unwrap();
     assert_eq!(connects(&cluster, engine.commit(Batch { class: BatchClass::Urgent, ..large() })).await, 0);
     assert_eq!(connects(&cluster, engine.commit(large())).await, 1);
-    assert_eq!(connects(&cluster, engine.get_bulk(&keys, 1)).await, 1);
+    assert_eq!(connects(&cluster, engine.get_in_turn(&keys, BULK_READ_BYTES_MIN - 1)).await, 0);
+    assert_eq!(connects(&cluster, engine.get_in_turn(&keys, BULK_READ_BYTES_MIN)).await, 1);
 
     cluster.inject("KvPrewrite", "refuse", &keys[0], 1).await;
     assert_eq!(connects(&cluster, engine.commit(large())).await, 1);
@@ -48,17 +49,17 @@ async fn what_is_large_has_connections_of_its_own_whose_failures_leave_the_other
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bulk_read_begins_in_its_turn_and_waits_for_none_that_is_not_polled() {
+async fn a_read_begins_in_its_turn_and_waits_for_none_that_is_not_polled() {
     let (cluster, clock) = (Cluster::start(), ManualClock::default());
     let (engine, keys) = (cluster.connect().await, [cluster.key("k")]);
-    let mut first = Box::pin(engine.shared().bulk.run(&clock, (1, SHORT_READS_BYTES_MAX), pending::<()>()));
-    let mut parked = pin!(engine.get_bulk(&keys, SHORT_READS_BYTES_MAX));
+    let mut first = Box::pin(engine.shared().turns.run(&clock, (1, SHORT_READS_BYTES_MAX), pending::<()>()));
+    let mut parked = pin!(engine.get_in_turn(&keys, SHORT_READS_BYTES_MAX));
     assert!((&mut first).now_or_never().is_none() && (&mut parked).now_or_never().is_none());
 
     engine.commit(put(&keys[0], 1)).await.unwrap();
     let written = engine.get_many(&keys).await.unwrap();
     assert_eq!(written, [Some(Bytes::from_static(&[7]))]);
     drop(first);
-    assert_eq!(engine.get_bulk(&keys, 1).await.unwrap(), written);
+    assert_eq!(engine.get_in_turn(&keys, BULK_READ_BYTES_MIN).await.unwrap(), written);
     assert_eq!(parked.await.unwrap(), written);
 }

@@ -11,52 +11,52 @@ use bytes::Bytes;
 use engine::{ReadError, Scan, ScanPage, Snapshot};
 use parking_lot::Mutex;
 
-/// When a step has begun, or last had an answer from the engine.
-pub(super) struct Progress<'a> {
+/// The time since a step has begun, or last had an answer from the engine.
+pub(super) struct Silence<'a> {
     clock: &'a dyn Clock,
-    made_at: Mutex<Duration>,
+    since: Mutex<Duration>,
 }
 
-impl<'a> Progress<'a> {
-    pub(super) fn new(clock: &'a dyn Clock) -> Progress<'a> {
-        Progress { clock, made_at: Mutex::new(clock.now()) }
+impl<'a> Silence<'a> {
+    pub(super) fn new(clock: &'a dyn Clock) -> Silence<'a> {
+        Silence { clock, since: Mutex::new(clock.now()) }
     }
 
     /// A snapshot that has just come, and each of whose answers counts too.
     pub(super) fn of(&self, snapshot: Box<dyn Snapshot>) -> impl Snapshot {
-        Observed { snapshot: self.made(snapshot), progress: self }
+        Observed { snapshot: self.broken_by(snapshot), silence: self }
     }
 
-    /// Completes when there was none for so long.
-    pub(super) async fn stalled_for(&self, time: Duration) {
-        let stalled_at = || *self.made_at.lock() + time;
-        while self.clock.now() < stalled_at() {
-            self.clock.sleep_until(stalled_at()).await;
+    /// Completes when it has lasted so long.
+    pub(super) async fn reaches(&self, time: Duration) {
+        let reached_at = || *self.since.lock() + time;
+        while self.clock.now() < reached_at() {
+            self.clock.sleep_until(reached_at()).await;
         }
     }
 
-    fn made<T>(&self, answer: T) -> T {
-        *self.made_at.lock() = self.clock.now();
+    fn broken_by<T>(&self, answer: T) -> T {
+        *self.since.lock() = self.clock.now();
         answer
     }
 }
 
 struct Observed<'a> {
     snapshot: Box<dyn Snapshot>,
-    progress: &'a Progress<'a>,
+    silence: &'a Silence<'a>,
 }
 
 #[async_trait]
 impl Snapshot for Observed<'_> {
     async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.progress.made(self.snapshot.get(key).await)
+        self.silence.broken_by(self.snapshot.get(key).await)
     }
 
     async fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, ReadError> {
-        self.progress.made(self.snapshot.get_many(keys).await)
+        self.silence.broken_by(self.snapshot.get_many(keys).await)
     }
 
     async fn scan(&self, scan: &Scan) -> Result<ScanPage, ReadError> {
-        self.progress.made(self.snapshot.scan(scan).await)
+        self.silence.broken_by(self.snapshot.scan(scan).await)
     }
 }
