@@ -4,6 +4,8 @@
 //! request, and there it takes the lock of its connection for each frame. Here every call begins *inline*, between two turns of its
 //! connection; one that may take long asks for a task of its [own](own_task).
 
+mod call_tasks;
+
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,9 +20,11 @@ use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use futures_util::task::AtomicWaker;
 use hyper::rt::Executor;
-use hyper_util::rt::TokioExecutor;
 use tokio::sync::mpsc;
 use tokio::task::coop::unconstrained;
+
+use call_tasks::CallTasks;
+pub(crate) use call_tasks::CallTurns;
 
 /// Turns that a connection and its calls take before other tasks have theirs. A read is answered after two.
 const TURNS_MAX: usize = 4;
@@ -72,14 +76,17 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
 pub(crate) struct InlineCalls {
     begun: mpsc::UnboundedReceiver<Call>,
     running: FuturesUnordered<Inline>,
+    /// For those that are not.
+    tasks: CallTasks,
     wakes: Arc<Wakes>,
     clock: Arc<dyn Clock>,
 }
 
 impl InlineCalls {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> (InlineExecutor, InlineCalls) {
+    pub(crate) fn new(clock: Arc<dyn Clock>, turns: Option<Arc<CallTurns>>) -> (InlineExecutor, InlineCalls) {
         let (executor, begun) = mpsc::unbounded_channel();
-        let calls = InlineCalls { begun, running: FuturesUnordered::new(), wakes: Arc::default(), clock };
+        let (running, tasks) = (FuturesUnordered::new(), CallTasks::new(turns));
+        let calls = InlineCalls { begun, running, tasks, wakes: Arc::default(), clock };
         (InlineExecutor(executor), calls)
     }
 
@@ -115,7 +122,7 @@ impl InlineCalls {
         TURN.sync_scope(Turn { clock: self.clock.clone(), ends_at, wants_task: Cell::new(false) }, || {
             while let Poll::Ready(Some(left)) = self.running.poll_next_unpin(context) {
                 if let Some(call) = left {
-                    TokioExecutor::new().execute(call);
+                    self.tasks.spawn(call);
                 }
             }
         });
@@ -127,7 +134,7 @@ impl InlineCalls {
         while let Ok(call) = self.begun.try_recv() {
             match self.running.len() < INLINE_CALLS_MAX {
                 true => self.running.push(Inline(Some(call))),
-                false => TokioExecutor::new().execute(call),
+                false => self.tasks.spawn(call),
             }
         }
         self.running.len() > before

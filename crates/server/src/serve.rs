@@ -212,7 +212,7 @@ impl Connection {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let Connection { shared, serves, peer, seat, lead } = self;
-        let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone());
+        let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone(), shared.call_turns.clone());
         let builder = connection_builder(&shared.backend.config, serves, executor);
         let (clock, metrics) = (shared.backend.clock.clone(), shared.backend.metrics.clone());
         // Servers may ask one another as often as they like.

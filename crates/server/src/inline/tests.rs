@@ -9,7 +9,7 @@ use tokio::task::coop::{consume_budget, has_budget_remaining};
 use super::*;
 
 fn inline_calls() -> (InlineExecutor, InlineCalls) {
-    InlineCalls::new(Arc::new(ManualClock::default()))
+    InlineCalls::new(Arc::new(ManualClock::default()), None)
 }
 
 /// Counts how often a task is woken.
@@ -114,7 +114,7 @@ async fn calls_get_tasks_when_a_connection_has_too_many() {
 #[tokio::test]
 async fn calls_get_tasks_when_those_before_them_have_taken_long() {
     let clock = ManualClock::default();
-    let (executor, mut calls) = InlineCalls::new(Arc::new(clock.clone()));
+    let (executor, mut calls) = InlineCalls::new(Arc::new(clock.clone()), None);
     for _ in 0..5 {
         let clock = clock.clone();
         executor.execute(async move { clock.advance(TURN_TIME_MAX / 2) });
