@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use layout::map::PartitionMap;
 use model::{DeleteOp, KeyRange, LeaseId, Op, RangeOp, ReadRevision, Txn};
-use partition::{BatchKind, BatchLimits, ChunkLimits, Gate, Settings, Store};
+use partition::{BatchKind, BatchLimits, ChunkLimits, Gate, Settings, Store, UserKeys, View};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::common::{Machine, delete, forgetful, key, put, put_op, retentive, settle};
@@ -154,16 +154,22 @@ async fn a_range_that_is_deleted_weighs_as_much_as_its_keys() {
     }
 }
 
-#[tokio::test]
-async fn a_scan_of_an_old_state_waits_for_four_others_until_their_turns_lapse_polled_or_not() {
-    let (clock, all) = (Arc::<ManualClock>::default(), KeyRange::all());
-    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
+/// A store, and a view of a state with the one key "a" that its index has forgotten.
+async fn forgotten_state(clock: &Arc<ManualClock>) -> (Arc<FaultEngine>, UserKeys, View) {
+    let engine = way_to(Arc::new(MemoryEngine::new()), clock);
     let keys = Store::open(world(engine.clone(), clock.clone(), 1), forgetful()).await.unwrap().keys;
     let old = keys.txn(put("a", "1")).await.unwrap().revision;
     for _ in 0..3 {
         keys.txn(put("b", "1")).await.unwrap();
     }
     let view = keys.view(ReadRevision::At(old)).await.unwrap();
+    (engine, keys, view)
+}
+
+#[tokio::test]
+async fn a_scan_of_an_old_state_waits_for_four_others_until_their_turns_lapse_polled_or_not() {
+    let (clock, all) = (Arc::<ManualClock>::default(), KeyRange::all());
+    let (engine, _keys, view) = forgotten_state(&clock).await;
     settle().await;
     // A snapshot, and a scan that hangs.
     engine.script_reads([ReadFault::Pass, ReadFault::Delay(Duration::from_secs(60))].repeat(4));
@@ -176,13 +182,7 @@ async fn a_scan_of_an_old_state_waits_for_four_others_until_their_turns_lapse_po
 #[tokio::test]
 async fn gets_of_an_old_state_take_turns_with_those_scans() {
     let (clock, get) = (Arc::<ManualClock>::default(), RangeOp::of(KeyRange::single(&key("a"))));
-    let engine = way_to(Arc::new(MemoryEngine::new()), &clock);
-    let keys = Store::open(world(engine.clone(), clock.clone(), 1), forgetful()).await.unwrap().keys;
-    let old = keys.txn(put("a", "1")).await.unwrap().revision;
-    for _ in 0..3 {
-        keys.txn(put("b", "1")).await.unwrap();
-    }
-    let view = keys.view(ReadRevision::At(old)).await.unwrap();
+    let (engine, _keys, view) = forgotten_state(&clock).await;
     let mut stuck = Vec::new();
     for (more, is_answered) in [(255, true), (1, false)] {
         settle().await;
