@@ -98,10 +98,10 @@ pub(crate) fn watch(kind: Kind, start_revision: i64, prev_kv: bool) -> WatchRequ
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-/// As [`watch`], with a range of its own for each `variant`, of the same keys.
-pub(crate) fn watch_anew(kind: Kind, start_revision: i64, variant: u64) -> WatchRequest {
+/// As [`watch`] with `prev_kv`, and a range of its own for each `variant`, of the same keys.
+pub(crate) fn watch_anew(kind: Kind, start_revision: i64, variant: usize) -> WatchRequest {
     let range_end = [&kind.bounds().1[..], &variant.to_be_bytes()].concat().into();
-    let create = WatchCreateRequest { start_revision, range_end, ..watch_of(kind) };
+    let create = WatchCreateRequest { start_revision, range_end, prev_kv: true, ..watch_of(kind) };
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 

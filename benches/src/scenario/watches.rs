@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::rc::Rc;
 
+use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{RangeResponse, WatchRequest, WatchResponse};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -21,9 +22,10 @@ const WRITERS: usize = 8;
 const STREAMS_MAX: usize = 100;
 /// Updates that are there before a watch begins in the past, at the least; it also takes as long as a phase.
 const PAST_OBJECTS: u64 = 5000;
-/// While Orlop has the last of those events in memory; after a restart, when it reads all in its log; and after another one, for many
-/// watchers at once.
-pub(super) const PAST_ROWS: [&str; 3] = ["watch-start/1c", "watch-start/restarted", "watch-start/together"];
+/// While Orlop has the last of those events in memory; after a restart, when it reads all in its log; and after further ones, for many
+/// watchers at once, of one range and each of another.
+pub(super) const PAST_ROWS: [&str; 4] =
+    ["watch-start/1c", "watch-start/restarted", "watch-start/together", "watch-start/overlapping"];
 /// Those many.
 const RESUMING_WATCHERS: usize = 32;
 /// Objects that are updated in turn while they are watched.
@@ -242,62 +244,50 @@ pub(super) async fn from_the_past(stage: &mut Stage<'_>, value_bytes: usize) -> 
     let objects = fill(stage, OTHERS, PAST_OBJECTS, value_bytes).await?;
     let from = objects.newest() + 1;
     updating(stage, &objects, Pace::full(100, stage.scale.phase)).await?;
-    let [running, restarted, together] = PAST_ROWS;
-    catch_up(stage, running, from, &objects).await?;
-    if stage.can_restart_for(&[restarted]) && stage.wants(restarted) {
-        stage.restart(false).await?;
-        catch_up(stage, restarted, from, &objects).await?;
-    }
-    if stage.can_restart_for(&[together]) && stage.wants(together) {
-        stage.restart(false).await?;
-        catch_up_together(stage, together, from, &objects).await?;
+    let alone = vec![watch(OTHERS, from, false)];
+    let of_one_range = vec![watch(OTHERS, from, true); RESUMING_WATCHERS];
+    let of_many_ranges = (0..RESUMING_WATCHERS).map(|watcher| watch_anew(OTHERS, from, watcher)).collect();
+    let [running, restarted, together, overlapping] = PAST_ROWS;
+    catch_up(stage, running, alone.clone(), &objects).await?;
+    for (row, watches) in [(restarted, alone), (together, of_one_range), (overlapping, of_many_ranges)] {
+        if stage.can_restart_for(&[row]) && stage.wants(row) {
+            stage.restart(false).await?;
+            catch_up(stage, row, watches, &objects).await?;
+        }
     }
     Ok(())
 }
 
-/// One watch for each client, all at once, as of those who have lost their server.
-async fn catch_up_together(
+/// One of these watches for each client, all at once, as of those who have lost their server. Each only once: Orlop would answer the
+/// next one with what it has just read.
+async fn catch_up(
     stage: &mut Stage<'_>,
     row: &str,
-    from: i64,
+    watches: Vec<WatchRequest>,
     objects: &Rc<Objects>,
 ) -> Result<(), Error> {
+    let pace = Pace::full(watches.len(), stage.scale.row_time_max);
     let (link, objects) = (stage.link.clone(), objects.clone());
     let operation = move |turn: Turn| {
-        let objects = objects.clone();
+        let (objects, watch) =
+            (objects.clone(), watches.get(turn.client).filter(|_| turn.round == 0).cloned());
         async move {
-            match turn.round {
-                0 => replay(&turn.link, &objects, from).await.map(Some),
-                _ => Ok(None),
-            }
+            let Some(watch) = watch else { return Ok(None) };
+            told(&turn.link, &objects, watch).await.map(Some)
         }
     };
-    let pace = Pace::full(RESUMING_WATCHERS, stage.scale.row_time_max);
-    stage.measure(row, async move { drive(&link, pace, operation).await }).await?;
-    Ok(())
-}
-
-/// One watch after the other, each of all updates of these objects, which begin at the revision `from`. Each has another range: else
-/// Orlop would give it the events that it has read for the one before. Of a short history it still has the slots.
-async fn catch_up(stage: &mut Stage<'_>, row: &str, from: i64, objects: &Rc<Objects>) -> Result<(), Error> {
-    let (link, objects) = (stage.link.clone(), objects.clone());
-    let operation = move |turn: Turn| {
-        let objects = objects.clone();
-        async move {
-            told(&turn.link, &objects, watch_anew(objects.kind, from, turn.round), false).await.map(Some)
-        }
-    };
-    let pace = Pace::full(1, stage.scale.phase);
     stage.measure(row, async move { drive(&link, pace, operation).await }).await?;
     Ok(())
 }
 
 /// One watch of all updates of these objects, which begin at the revision `from`, with the values before. Returns how many they are.
 pub(super) async fn replay(link: &Link, objects: &Objects, from: i64) -> Result<u64, Error> {
-    told(link, objects, watch(objects.kind, from, true), true).await
+    told(link, objects, watch(objects.kind, from, true)).await
 }
 
-async fn told(link: &Link, objects: &Objects, request: WatchRequest, prev_kv: bool) -> Result<u64, Error> {
+async fn told(link: &Link, objects: &Objects, request: WatchRequest) -> Result<u64, Error> {
+    let prev_kv =
+        matches!(&request.request_union, Some(RequestUnion::CreateRequest(create)) if create.prev_kv);
     let mut stream = link.reader()?.begin::<WatchRequest>(&link.watch, None).await?;
     stream.send(&request)?;
     let (newest, updates, mut events, mut last) = (objects.newest(), objects.updates(), 0, 0);

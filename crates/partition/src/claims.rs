@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 /// For so many reads of others somebody waits in [`Claims::find_or_read`]: one may be dropped. Where each fails, or what they read is
 /// not kept, all would else read one after the other, and be woken each time.
-const AWAITED_READS_MAX: usize = 2;
+pub(crate) const AWAITED_READS_MAX: usize = 2;
 
 /// That for which a read is under way, by its name; each with whether that is answered. The channel closes when it is over.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 mod kept;
 mod log_ends;
 mod read_ahead;
+mod shared_events;
 mod shared_steps;
 mod silence;
 mod step_ends;
@@ -80,7 +81,11 @@ impl Shared {
         let snapshot = self.engine.snapshot().await?;
         let (_, end) = self.read_logs(snapshot.as_ref(), revisions, &all, ahead).await?;
         drop(snapshot);
-        self.events_of_step(from, self.step_of(ahead, (from, end), &all), ReadClass::Normal).await
+        let (changes, through) = self.step_of(ahead, (from, end), &all);
+        let key_values = self.key_values(&changes, from, ReadClass::Normal).await?;
+        let events = changes.into_iter().zip(key_values);
+        let events = events.map(|(change, key_value)| Arc::new(event_to_keep(change, key_value)));
+        Ok(EventsPage { events: events.collect(), through })
     }
 
     /// Every change at or below `through` in the slots of a partition after `slot`, all of which are there by now.
@@ -123,11 +128,7 @@ impl Shared {
     ) -> Result<Vec<Arc<Event>>, ReadFailure> {
         let changes = self.changes_after(from, through).await?;
         let from = changes.first().map_or(Revision::NONE, |change| change.revision);
-        let key_values = self.key_values(&changes, from, ReadClass::Normal).await?;
-        let events = changes.into_iter().zip(key_values);
-        Ok(events
-            .map(|(change, read)| Arc::new(event_to_keep(change, Bytes::copy_from_slice(&read))))
-            .collect())
+        self.events_apart(changes, from, ReadClass::Normal).await
     }
 
     fn events_in_memory(&self, from: Revision, range: &KeyRange) -> Option<EventsPage> {
@@ -209,17 +210,18 @@ impl Shared {
         (changes, through)
     }
 
-    /// The events of a step that begins at `from`.
-    async fn events_of_step(
+    /// The events of changes from `from` on, each in memory of its own: some may be kept for longer than the others.
+    async fn events_apart(
         &self,
+        changes: Vec<Change>,
         from: Revision,
-        (changes, through): (Vec<Change>, Revision),
         class: ReadClass,
-    ) -> Result<EventsPage, ReadFailure> {
+    ) -> Result<Vec<Arc<Event>>, ReadFailure> {
         let key_values = self.key_values(&changes, from, class).await?;
         let events = changes.into_iter().zip(key_values);
-        let events = events.map(|(change, key_value)| Arc::new(event_to_keep(change, key_value)));
-        Ok(EventsPage { events: events.collect(), through })
+        Ok(events
+            .map(|(change, read)| Arc::new(event_to_keep(change, Bytes::copy_from_slice(&read))))
+            .collect())
     }
 
     async fn changes_in_log(

@@ -39,7 +39,7 @@ pub(crate) struct PreviousVersions {
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// Not kept alive from here: one that was read from the log shares its memory with the records around it.
+    /// Not kept alive from here: it would keep its value, and what it replaced, when nobody has it any more.
     events: VecDeque<(Weak<Event>, usize)>,
     bytes: usize,
 }

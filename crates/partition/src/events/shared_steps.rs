@@ -1,6 +1,6 @@
 //! Watchers that read the logs do so together (`docs/adr/0060-watchers-read-the-logs-together.md`).
 //!
-//! Those of the same keys share events, those of any keys the pages of the logs. What is kept cannot be out of date: it tells only of
+//! Those of the same range share steps, those of ranges that overlap events, and those of any keys the pages of the logs. What is kept cannot be out of date: it tells only of
 //! revisions that were published before it was read.
 
 use std::collections::BTreeSet;
@@ -10,11 +10,12 @@ use std::time::Duration;
 use base::{Clock, TaskKind, Window};
 use layout::log::PartitionId;
 use layout::map::PartitionMap;
-use model::{KeyRange, RangeEnd, Revision};
+use model::{Change, Event, KeyRange, RangeEnd, Revision};
 use parking_lot::Mutex;
 
 use super::kept::Kept;
 use super::read_ahead::{ChangesPage, ReadAhead};
+use super::shared_events::SharedEvents;
 use super::silence::Silence;
 use super::{EVENT_BYTES_PER_STEP_MAX, EventsPage, logs_of};
 use crate::claims::Claims;
@@ -22,7 +23,7 @@ use crate::error::ReadFailure;
 use crate::state::Shared;
 use crate::values::ReadClass;
 
-/// Of events: two full steps, for who is one behind the others.
+/// Of steps, and of single events, which are mostly the same: two full steps, for who is one behind the others.
 const KEPT_EVENT_BYTES_MAX: usize = 3 * EVENT_BYTES_PER_STEP_MAX;
 /// Of the pages of the logs: some 70,000 changes of Kubernetes' keys.
 const KEPT_LOG_BYTES_MAX: usize = 16 << 20;
@@ -40,7 +41,7 @@ const STEP_SILENCE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct SharedSteps {
     /// Locked for a look or a note.
     lately: Arc<Mutex<Option<Lately>>>,
-    events: Claims<(KeyRange, Revision)>,
+    steps: Claims<(KeyRange, Revision)>,
     logs: Claims<(BTreeSet<PartitionId>, Revision)>,
     /// Of [`LOGS_UNDER_WAY_MAX`].
     turns: Window,
@@ -50,7 +51,8 @@ struct Lately {
     /// It has every split that was there when one of the pages was read.
     map: PartitionMap,
     pages: Kept<PartitionId, Arc<ChangesPage>>,
-    events: Kept<KeyRange, Arc<EventsPage>>,
+    steps: Kept<KeyRange, Arc<EventsPage>>,
+    events: Arc<SharedEvents>,
     used_at: Duration,
 }
 
@@ -58,7 +60,7 @@ impl Default for SharedSteps {
     fn default() -> SharedSteps {
         SharedSteps {
             lately: Arc::default(),
-            events: Claims::default(),
+            steps: Claims::default(),
             logs: Claims::default(),
             turns: Window::new(LOGS_UNDER_WAY_MAX),
         }
@@ -78,7 +80,8 @@ impl SharedSteps {
         let known = lately.get_or_insert_with(|| Lately {
             map: map.clone(),
             pages: Kept::new(KEPT_LOG_BYTES_MAX),
-            events: Kept::new(KEPT_EVENT_BYTES_MAX),
+            steps: Kept::new(KEPT_EVENT_BYTES_MAX),
+            events: Arc::new(SharedEvents::new(KEPT_EVENT_BYTES_MAX)),
             used_at: now,
         });
         if map.count() > known.map.count() {
@@ -92,11 +95,11 @@ impl SharedSteps {
         are_first
     }
 
-    fn keep_events(&self, range: &KeyRange, from: Revision, page: &EventsPage) {
+    fn keep_step(&self, range: &KeyRange, from: Revision, page: &EventsPage) {
         let end_bytes = if let RangeEnd::Before(end) = range.end() { end.len() } else { 0 };
         let bytes = range.start().len() + end_bytes + page.events.iter().map(|e| e.weight()).sum::<usize>();
         let (told, page) = ((range.clone(), from..=page.through), Arc::new(page.clone()));
-        let _dropped = self.lately.lock().as_mut().map(|lately| lately.events.keep(told, page, bytes));
+        let _dropped = self.lately.lock().as_mut().map(|lately| lately.steps.keep(told, page, bytes));
     }
 }
 
@@ -111,9 +114,9 @@ impl Shared {
         if let Some(compacted) = self.compacted().filter(|compacted| from < *compacted) {
             return Err(ReadFailure::Compacted(compacted));
         }
-        let (steps, deadline) = (&self.shared_steps, self.clock.now() + STEP_WAIT_MAX);
+        let (shared, deadline) = (&self.shared_steps, self.clock.now() + STEP_WAIT_MAX);
         let find = || {
-            let kept = self.read_lately(|lately| lately.events.telling(range, from))??;
+            let kept = self.read_lately(|lately| lately.steps.telling(range, from))??;
             let before = kept.events.partition_point(|event| event.change.revision < from);
             Some(EventsPage { events: kept.events.get(before..)?.to_vec(), through: kept.through })
         };
@@ -121,14 +124,28 @@ impl Shared {
             let ahead = self.shared_pages(from, range, deadline).await?;
             // A page that was complete when it was read says nothing of what came later.
             let end = ahead.pages().map(|(_, page)| page.through).min().unwrap_or_else(|| self.published());
-            let step = self.step_of(&ahead, (from, Some(end)), range);
+            let (changes, through) = self.step_of(&ahead, (from, Some(end)), range);
             // It has the changes of all keys, and the values may have to wait for a turn.
             drop(ahead);
-            let page = self.events_of_step(from, step, ReadClass::InTurn).await?;
-            steps.keep_events(range, from, &page);
+            let page = EventsPage { events: self.shared_events(changes, from, deadline).await?, through };
+            shared.keep_step(range, from, &page);
             Ok(page)
         };
-        steps.events.find_or_read((range.clone(), from), (self.clock.as_ref(), deadline), find, read).await
+        shared.steps.find_or_read((range.clone(), from), (self.clock.as_ref(), deadline), find, read).await
+    }
+
+    /// The events of a step's changes.
+    async fn shared_events(
+        &self,
+        changes: Vec<Change>,
+        from: Revision,
+        deadline: Duration,
+    ) -> Result<Vec<Arc<Event>>, ReadFailure> {
+        let read = |changes| self.events_apart(changes, from, ReadClass::InTurn);
+        match self.read_lately(|lately| lately.events.clone()) {
+            Some(shared) => shared.of(changes, (self.clock.as_ref(), deadline), read).await,
+            None => read(changes).await,
+        }
     }
 
     /// A page of each log of `range`, for a step from this revision on.

@@ -1,6 +1,7 @@
 //! Watchers that read the logs do so together.
 
 use std::assert_matches;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -74,6 +75,32 @@ async fn a_hundred_watchers_of_the_same_keys_take_the_reads_of_one_and_share_its
             reads
         };
         assert_eq!(reads(100).await, reads(1).await, "{splits:?}");
+    }
+}
+
+#[tokio::test]
+async fn of_watchers_whose_ranges_overlap_one_reads_an_event_for_all() {
+    let names = Vec::from_iter((0..40).map(|number| format!("k{number:02}")));
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    for splits in [&[][..], &["k15", "k25"]] {
+        let value_bytes = async |ranges: Vec<KeyRange>| {
+            let (machine, _clock) = written(splits, &names, 5).await;
+            let all = join_all(ranges.iter().map(|range| catch_up(&machine, 2, range.clone())));
+            let (told, _) = counting_reads(&machine, all).await;
+            let mut distinct = BTreeSet::new();
+            for (range, events) in ranges.iter().zip(&told) {
+                let puts = (2..=201).zip(names.iter().cycle());
+                let wanted = puts.filter(|(_, name)| range.contains(name.as_bytes())).map(|(at, _)| at);
+                assert_eq!(revisions(events), Vec::from_iter(wanted));
+                distinct.extend(events.iter().map(Arc::as_ptr));
+            }
+            // The value before is kept with its event.
+            assert_eq!(distinct.len(), 200, "{splits:?}");
+            machine.engine.take_bytes_in_turn()
+        };
+        let overlapping =
+            names.iter().flat_map(|name| [KeyRange::from(&key(name)), KeyRange::below(name.to_string())]);
+        assert_eq!(value_bytes(overlapping.rev().collect()).await, value_bytes(vec![KeyRange::all()]).await);
     }
 }
 
