@@ -37,6 +37,7 @@ mod scrub;
 mod serve;
 mod server;
 mod socket;
+mod task_turns;
 pub mod tls;
 mod trace;
 mod version;

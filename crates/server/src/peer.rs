@@ -41,6 +41,7 @@ use tracing::warn;
 use crate::config::Config;
 use crate::grpc::paths::is_keyed;
 use crate::metrics::FleetMetrics;
+use crate::task_turns::TaskTurns;
 use crate::tls::TlsConnector;
 pub(crate) use answers::{elsewhere, is_for_another, not_leading, wants_one_round};
 pub use balance::SplitAbove;
@@ -123,6 +124,8 @@ pub(crate) struct Peers {
     room: forward::Room,
     pub(crate) backlog: forward::Backlog,
     snapshots: forward::Snapshots,
+    /// Heartbeats must not wait for a crowd of clients.
+    pub(crate) task_turns: Arc<TaskTurns>,
     /// Runs what takes them to others, until no call is under way any more.
     tasks: (Supervisor, Shutdown),
     pub(crate) departure: Arc<OnceLock<Departure>>,
@@ -241,6 +244,7 @@ impl Peers {
             room: forward::Room::new(),
             snapshots: forward::Snapshots::default(),
             backlog: forward::Backlog::default(),
+            task_turns: Arc::default(),
             tasks: (supervisor.clone(), drained),
             departure: Arc::default(),
             engine_unreached,

@@ -28,6 +28,7 @@ use crate::hand_over::KeepsLead;
 use crate::inline::{InlineCalls, InlineExecutor, own_task};
 use crate::server::{Server, Shared};
 use crate::socket::Socket;
+use crate::task_turns::{CallTurns, TaskTurns};
 use crate::tls::{ClientName, TlsAcceptor};
 
 /// How much a client may send on one stream before it is read: the largest usual request, so that it takes one round
@@ -162,11 +163,15 @@ impl Server {
                     let token = connections.token();
                     let observes = listener.serves == Serves::Observation;
                     let place = observes.then(|| self.shared.observers.enter());
+                    let turns = task_turns(&self.shared).filter(|_| listener.serves == Serves::Everything);
+                    let clock = clock.clone();
                     self.shared.supervisor.spawn("connection", TaskKind::Request, async move {
-                        match place {
-                            // In a box: else the connections of clients would take room for it too.
-                            Some(place) => place.hold(Box::pin(work)).await,
-                            None => work.await,
+                        // Else the task would take room for it once for each of them.
+                        let work = pin!(work);
+                        match (place, turns) {
+                            (Some(place), _) => place.hold(work).await,
+                            (None, Some(turns)) => turns.run_connection(clock, work).await,
+                            (None, None) => work.await,
                         }
                         drop(token);
                     });
@@ -184,6 +189,11 @@ impl Server {
             }
         }
     }
+}
+
+/// None where there is no lease to lose.
+fn task_turns(shared: &Shared) -> Option<Arc<TaskTurns>> {
+    shared.backend.peers.as_ref().map(|peers| peers.task_turns.clone())
 }
 
 /// A client's connection.
@@ -212,7 +222,8 @@ impl Connection {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let Connection { shared, serves, peer, seat, lead } = self;
-        let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone(), shared.call_turns.clone());
+        let turns = task_turns(&shared).map(|all| CallTurns::new(all, serves == Serves::Everything));
+        let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone(), turns);
         let builder = connection_builder(&shared.backend.config, serves, executor);
         let (clock, metrics) = (shared.backend.clock.clone(), shared.backend.metrics.clone());
         // Servers may ask one another as often as they like.

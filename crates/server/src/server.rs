@@ -13,7 +13,6 @@ use crate::config::Config;
 use crate::grpc::Grpc;
 use crate::hand_over::HandOver;
 use crate::http::Http;
-use crate::inline::CallTurns;
 use crate::leases::Leases;
 use crate::metrics::{CountingFollower, Metrics};
 use crate::observe::HotPrefixes;
@@ -68,8 +67,6 @@ pub(crate) struct Shared {
     pub(crate) http: Http,
     pub(crate) clients: Arc<Clients>,
     pub(crate) observers: Observers,
-    /// In a fleet, whose heartbeats must not wait for a crowd of calls.
-    pub(crate) call_turns: Option<Arc<CallTurns>>,
 }
 
 impl Server {
@@ -146,12 +143,9 @@ impl Server {
         });
         let clients = Clients::new(backend.config.client_limits.clone());
         let observers = Observers::default();
-        let call_turns = backend.peers.is_some().then(Arc::default);
         let grpc = Grpc::new(&backend);
         let http = Http::new(backend.clone(), registry);
-        Server {
-            shared: Arc::new(Shared { backend, supervisor, grpc, http, clients, observers, call_turns }),
-        }
+        Server { shared: Arc::new(Shared { backend, supervisor, grpc, http, clients, observers }) }
     }
 
     /// Where it is noted, once, why the server left the fleet by itself. It stops then.

@@ -72,15 +72,15 @@ fn the_task_is_woken_from_outside_and_not_by_what_runs_in_it() {
 #[test]
 fn a_connection_that_always_has_more_lets_other_tasks_run_and_goes_on() {
     let (executor, mut calls) = inline_calls();
-    let turns = Cell::new(0);
+    let passes = Cell::new(0);
     let flood = pin!(poll_fn(|_| {
-        turns.set(turns.get() + 1);
+        passes.set(passes.get() + 1);
         executor.execute(ready(()));
         Poll::<()>::Pending
     }));
     let task = Arc::<Task>::default();
     assert!(task.poll(pin!(calls.run_with(flood))).is_pending());
-    assert_eq!((turns.get(), task.wakes()), (TURNS_MAX, 1));
+    assert_eq!((passes.get(), task.wakes()), (PASSES_MAX, 1));
 }
 
 #[tokio::test]
@@ -117,12 +117,12 @@ async fn calls_get_tasks_when_those_before_them_have_taken_long() {
     let (executor, mut calls) = InlineCalls::new(Arc::new(clock.clone()), None);
     for _ in 0..5 {
         let clock = clock.clone();
-        executor.execute(async move { clock.advance(TURN_TIME_MAX / 2) });
+        executor.execute(async move { clock.advance(PASS_TIME_MAX / 2) });
     }
     assert!(calls.run_with(pin!(pending::<()>())).now_or_never().is_none());
     assert_eq!(
         (clock.now(), tokio::runtime::Handle::current().metrics().num_alive_tasks()),
-        (TURN_TIME_MAX, 3)
+        (PASS_TIME_MAX, 3)
     );
 }
 

@@ -47,6 +47,7 @@ pub(crate) struct FleetMetrics {
     /// Messages in which calls went to other servers together.
     pub(crate) forwarding_messages: Counter,
     pub(super) forwarding_calls: Gauge,
+    pub(super) tasks_waiting: Gauge,
     pub(super) forwarding_bytes: Gauge,
     /// How many leaders `round_trip_secs` has.
     leaders: AtomicUsize,
@@ -85,6 +86,7 @@ impl FleetMetrics {
             forwarded_perhaps: of_outcome("undetermined"),
             forwarding_messages: Counter::default(),
             forwarding_calls: Gauge::default(),
+            tasks_waiting: Gauge::default(),
             forwarding_bytes: Gauge::default(),
             leaders: AtomicUsize::new(0),
             round_trip_secs: Family::new_with_constructor(round_trip),
@@ -100,6 +102,8 @@ impl FleetMetrics {
         registry.register("orlop_leader_write_limit_bytes_per_second", help, metrics.write_limit.clone());
         let help = "How long this server waits for a ping of PD, its own scheduling included: the median of the last five leases";
         registry.register("orlop_ping_delay_seconds", help, metrics.delay_secs.clone());
+        let help = "Connections and calls that wait for their turns to run: the server has more to do than its processors can";
+        registry.register("orlop_tasks_waiting", help, metrics.tasks_waiting.clone());
         for (name, help, gauge) in [
             (
                 "straggler",

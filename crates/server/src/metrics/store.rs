@@ -225,6 +225,7 @@ impl FleetMetrics {
         let (calls, bytes) = peers.backlog.calls_and_bytes();
         self.forwarding_calls.set(signed(calls));
         self.forwarding_bytes.set(signed(bytes));
+        self.tasks_waiting.set(signed(peers.task_turns.waiting()));
     }
 }
 
