@@ -1,16 +1,18 @@
 //! The end that carries calls out.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
 use async_trait::async_trait;
 use base::Shutdown;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use http::{Request, Response};
 use proto::peer as wire;
 use tokio::sync::mpsc;
+use tokio::task::coop::has_budget_remaining;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 use tracing::debug;
@@ -40,7 +42,7 @@ pub(in crate::peer) async fn serve(
     let (mut hears, mut closes) = (true, false);
     while hears || !under_way.is_empty() {
         let has_room = under_way.len() < FORWARDED_MAX;
-        let answers = std::future::poll_fn(|context| {
+        let answers = poll_fn(|context| {
             let (mut answers, mut bytes) = (Vec::new(), 0);
             while answers.len() < IN_MESSAGE_MAX
                 && bytes < MESSAGE_BYTES
@@ -81,8 +83,56 @@ async fn answer(here: &dyn ForMembers, turns: &Arc<Turns>, call: wire::Call) -> 
     match request_of(call) {
         Ok(mut request) => {
             request.extensions_mut().insert(turns.clone());
-            answer_with(number, here.carry_out_for_member(request).await).await
+            answer_with(number, within_budget(here.carry_out_for_member(request)).await).await
         }
         Err(reason) => refusal(number, Status::invalid_argument(reason)),
+    }
+}
+
+/// For one of thousands in a task. Once tokio's budget for the task is used up, all of them would be polled in vain, and woken again in
+/// the reverse order: those in the middle would never get on. Where they wake themselves, [`FuturesUnordered`] stops.
+fn within_budget<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
+    poll_fn(move |context| {
+        if !has_budget_remaining() {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        work.poll_unpin(context)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::task::coop::consume_budget;
+
+    use super::*;
+
+    /// Answers at once where the task has budget, and counts how often it is polled.
+    #[derive(Default)]
+    struct Polls(AtomicUsize);
+
+    #[async_trait]
+    impl ForMembers for Polls {
+        async fn carry_out_for_member(&self, _: Request<Body>) -> Response<Body> {
+            let mut work = pin!(consume_budget());
+            poll_fn(|context| {
+                self.0.fetch_add(1, Ordering::Relaxed);
+                work.poll_unpin(context)
+            })
+            .await;
+            Response::new(Body::empty())
+        }
+    }
+
+    #[tokio::test]
+    async fn of_thousands_of_calls_none_is_polled_in_vain_and_nearly_all_keep_their_order() {
+        let (polls, turns) = (Polls::default(), Arc::default());
+        let call = |number| wire::Call { number, path: "/call".to_owned(), ..wire::Call::default() };
+        let calls = FuturesUnordered::from_iter((0..4000).map(|number| answer(&polls, &turns, call(number))));
+        let order: Vec<_> = calls.map(|answer| answer.number).collect().await;
+        assert_eq!((order.len(), polls.0.into_inner()), (4000, 4000));
+        assert!(order[..3500].is_sorted());
     }
 }
