@@ -8,6 +8,7 @@ mod fleet;
 mod history;
 mod latency;
 mod objects;
+mod overload;
 mod pods;
 mod probes;
 mod raw;
@@ -61,6 +62,7 @@ enum Play {
     Latency,
     CrowdOfReaders,
     CrowdOfWriters,
+    Overload,
     Straggler(Role),
     Takeover { row: &'static str, going: takeover::Going },
     Raw,
@@ -275,6 +277,8 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     let about = "64 clients move megabytes at the same moment, beside node leases: for --bandwidth";
     add("many lists", about, &[crowd::LIST_ROW], 10 << 10, Play::CrowdOfReaders);
     add("large objects", about, &[crowd::CREATE_ROW], 1_000_000, Play::CrowdOfWriters);
+    let about = "45,000 clients create objects, more than a fleet on one machine answers in time";
+    add("overload", about, &[overload::ROW], 2048, Play::Overload);
     let about = "one server stands still for 90 ms of every 100, and clients use the others";
     for (name, role) in [("slow follower", Role::Follower), ("slow leader", Role::Leader)] {
         add(name, about, &role.rows(), 512, Play::Straggler(role));
@@ -340,7 +344,9 @@ impl Scenario {
             (Play::WatchFanOut(_), _) => vec![Orlop(1), Etcd(1), Tikv(3)],
             (Play::Fleet, _) => vec![Tikv(2), Tikv(3)],
             (Play::Latency | Play::Straggler(_), _) => vec![Etcd(3), Tikv(3)],
-            (Play::Takeover { .. } | Play::CrowdOfReaders | Play::CrowdOfWriters, _) => vec![Tikv(3)],
+            (Play::Takeover { .. } | Play::CrowdOfReaders | Play::CrowdOfWriters | Play::Overload, _) => {
+                vec![Tikv(3)]
+            }
             (Play::Raw, _) => vec![Floor(0), Tikv(1)],
             (Play::Aged, _) => vec![Orlop(1), Etcd(1), Tikv(1)],
             (Play::Size { keys: 100_000 }, _) => vec![Orlop(1), Orlop(10), Orlop(100), Orlop(1000)],
@@ -371,6 +377,7 @@ impl Scenario {
             Play::Latency => latency::play(stage, self.value_bytes).await,
             Play::CrowdOfReaders => crowd::readers(stage, self.value_bytes).await,
             Play::CrowdOfWriters => crowd::writers(stage, self.value_bytes).await,
+            Play::Overload => overload::play(stage, self.value_bytes).await,
             Play::Straggler(role) => straggler::play(stage, role, self.value_bytes).await,
             Play::WatchIdle => watches::idle(stage).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,

@@ -4,7 +4,7 @@ use base::Failure;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::TxnFailure;
-use crate::sequencer::{Command, Sequencer};
+use crate::sequencer::{Command, Queue, Sequencer};
 
 /// Sequencers that wait for a desk; it gets the next one when the one before has ended.
 const SHIFTS_MAX: usize = 1;
@@ -12,7 +12,7 @@ const SHIFTS_MAX: usize = 1;
 /// The place where the transactions of a partition arrive. Whoever comes while nobody attends to it is sent away at once:
 /// nothing waits for an owner that may never come.
 pub(crate) struct Desk {
-    commands: mpsc::Receiver<Command>,
+    commands: Queue,
     shifts: mpsc::Receiver<Shift>,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Shifts {
 /// A desk for `commands`.
 pub(crate) fn desk(commands: mpsc::Receiver<Command>) -> (Shifts, Desk) {
     let (sender, shifts) = mpsc::channel(SHIFTS_MAX);
-    (Shifts { shifts: sender }, Desk { commands, shifts })
+    (Shifts { shifts: sender }, Desk { commands: Queue::new(commands), shifts })
 }
 
 impl Shifts {
@@ -68,7 +68,7 @@ impl Desk {
                         }
                     }
                 }
-                command = self.commands.recv() => match command {
+                command = self.commands.oldest() => match command {
                     Some(command) => command.fail(TxnFailure::Elsewhere),
                     None => return Ok(()),
                 },
@@ -79,7 +79,7 @@ impl Desk {
     /// Tells those who still wait that nothing of theirs was begun.
     async fn refuse_waiting(&mut self, lost: &Failure) {
         self.commands.close();
-        while let Some(command) = self.commands.recv().await {
+        while let Some(command) = self.commands.oldest().await {
             command.fail(TxnFailure::Unavailable(lost.reason.clone()));
         }
     }

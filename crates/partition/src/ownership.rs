@@ -309,8 +309,10 @@ impl Ownership {
         let deleting = async {
             let room = self.room.clone().acquire_owned().await.map_err(|_| gone())?;
             let (to, answer) = oneshot::channel();
-            let reply = Reply { to, room, weight_bytes: 0, doomed_keys: 0, partitions: 0, traced: None };
-            commands.send(Command::DeleteAttached(lease, count, reply)).await.map_err(|_| gone())?;
+            commands
+                .send(Command::DeleteAttached(lease, count, Reply::new(to, room)))
+                .await
+                .map_err(|_| gone())?;
             drop(commands);
             let answer = answer.await.map_err(|_| gone())?;
             answer.map_err(|failure| failure.to_string())

@@ -9,6 +9,7 @@
 
 mod command;
 mod evaluating;
+mod queue;
 mod reach;
 mod settling;
 mod turns;
@@ -23,7 +24,6 @@ use base::{Failure, OthersFirst};
 use futures_util::FutureExt;
 use layout::system::Alarm;
 use model::{LeaseId, Revision};
-use tokio::sync::mpsc;
 
 use crate::begun::BegunBatch;
 use crate::error::{ReadFailure, TxnFailure};
@@ -38,6 +38,7 @@ use crate::values::Found;
 pub use command::Detached;
 pub(crate) use command::{Answer, Command, Done, Evaluated, Reply};
 use command::{EVENT_BYTES, event_bytes, may_change};
+pub(crate) use queue::{Queue, TIME_LEFT_MIN};
 pub(crate) use reach::{Reach, SendAgain};
 pub(crate) use turns::BatchTurns;
 pub use turns::{BatchKind, Gate};
@@ -115,13 +116,13 @@ pub(crate) struct Sequencer {
 
 impl Sequencer {
     /// Runs until every sender of commands is gone, or the partition is recalled or lost.
-    pub(crate) async fn run(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, commands: &mut Queue) -> Result<(), Failure> {
         let mut others_first = OthersFirst::default();
         loop {
             let first = tokio::select! {
                 biased;
                 () = self.source.recalled() => return Ok(()),
-                first = commands.recv() => first,
+                first = self.next_of(commands) => first,
             };
             let Some(first) = first else { return Ok(()) };
             // The first one that comes would be a batch of its own, though others are about to come.
@@ -134,6 +135,14 @@ impl Sequencer {
                 committed = self.commit_all(gathered) => committed?,
                 never = turn_away(commands, recalled) => match never {},
             }
+        }
+    }
+
+    /// Waits for a command. Cancel-safe.
+    async fn next_of(&self, commands: &mut Queue) -> Option<Command> {
+        match commands.next_at(self.shared.clock.now()) {
+            None => commands.oldest().await,
+            waiting => waiting,
         }
     }
 
@@ -161,12 +170,12 @@ impl Sequencer {
     }
 
     /// What is there, up to a batch. How many keys it changes shows only when it is evaluated.
-    fn gather(&self, first: Command, commands: &mut mpsc::Receiver<Command>) -> Vec<Command> {
-        let mut weight_bytes = self.weigh(&first);
+    fn gather(&self, first: Command, commands: &mut Queue) -> Vec<Command> {
+        let (mut weight_bytes, now) = (self.weigh(&first), self.shared.clock.now());
         let mut gathered = Vec::with_capacity(BATCH_TXNS_MAX.min(1 + commands.len()));
         gathered.push(first);
         while gathered.len() < BATCH_TXNS_MAX && weight_bytes < self.shared.batch.bytes_max {
-            let Ok(command) = commands.try_recv() else { break };
+            let Some(command) = commands.next_at(now) else { break };
             weight_bytes += self.weigh(&command);
             gathered.push(command);
         }
@@ -329,9 +338,9 @@ impl Sequencer {
 
 /// Once the partition is `recalled`, sends those who wait to its next owner: the batch before them may be stuck for longer than they
 /// have time. Cancel-safe.
-async fn turn_away(commands: &mut mpsc::Receiver<Command>, recalled: impl Future<Output = ()>) -> Infallible {
+async fn turn_away(commands: &mut Queue, recalled: impl Future<Output = ()>) -> Infallible {
     recalled.await;
-    while let Some(command) = commands.recv().await {
+    while let Some(command) = commands.oldest().await {
         command.fail(TxnFailure::Elsewhere);
     }
     std::future::pending().await

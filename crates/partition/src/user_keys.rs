@@ -5,6 +5,7 @@ mod leases;
 mod put_off;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{Clock, PlantedBug, before, is_planted};
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use crate::reader::View;
 use crate::role::{Confirmed, Role};
 use crate::rooms::Rooms;
 use crate::route::only_touched;
-use crate::sequencer::{Answer, Command, Reply};
+use crate::sequencer::{Answer, Command, Reply, TIME_LEFT_MIN};
 use crate::splitting::{SplitFailure, Splitting};
 use crate::state::{Follower, PartitionLoad, Shared};
 use crate::traced::Traced;
@@ -48,7 +49,7 @@ const ROOM_PERMITS: usize = WAITING_BYTES_MAX / ROOM_BYTES_PER_PERMIT;
 /// What waits for the sequencers, or for a turn at the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// Transactions that it has not taken yet.
+    /// Transactions that it has not taken yet, nor set aside as overdue.
     pub txns: usize,
     /// About how many bytes those take, and those that are being committed, in pieces of 1 KiB.
     pub bytes: usize,
@@ -240,14 +241,16 @@ impl UserKeys {
     ///
     /// Cancel-safety: a transaction whose future is dropped may happen or not.
     pub async fn txn(&self, txn: Txn) -> Result<TxnOutcome, TxnFailure> {
-        self.carry_out(txn).await?.load().await
+        self.carry_out(txn, Duration::MAX).await?.load().await
     }
 
-    /// As [`UserKeys::txn`], for who wants to know how large the answer is before it is in memory.
-    pub async fn carry_out(&self, mut txn: Txn) -> Result<CarriedOut<'_>, TxnFailure> {
-        let mut patience = Patience::since(self.clock.now());
+    /// As [`UserKeys::txn`], for who wants to know how large the answer is before it is in memory. It is given up at
+    /// `deadline`, by the store's clock, and from 2 s before that goes behind all that have more time.
+    pub async fn carry_out(&self, mut txn: Txn, deadline: Duration) -> Result<CarriedOut<'_>, TxnFailure> {
+        let (mut patience, mut overdue_at) =
+            (Patience::since(self.clock.now()), deadline.saturating_sub(TIME_LEFT_MIN));
         loop {
-            txn = match self.submit(txn).await? {
+            txn = match self.submit(txn, overdue_at).await? {
                 (Answer::Evaluated(mut evaluated), pin) => {
                     evaluated.branch.select();
                     self.answers_with(evaluated.revision);
@@ -257,11 +260,13 @@ impl UserKeys {
             };
             // Boxed: it is rare, and each write would take room for it.
             Box::pin(self.pause_before_next_try(&txn, &mut patience)).await?;
+            // Few are put off, and they are to hear in time that they have not happened.
+            overdue_at = Duration::MAX;
         }
     }
 
     /// Sends a transaction to its sequencer, once.
-    async fn submit(&self, txn: Txn) -> Result<(Answer, Option<Pin>), TxnFailure> {
+    async fn submit(&self, txn: Txn, overdue_at: Duration) -> Result<(Answer, Option<Pin>), TxnFailure> {
         if !self.carries_out(&txn) {
             return Err(TxnFailure::Elsewhere);
         }
@@ -276,7 +281,7 @@ impl UserKeys {
             // Boxed: it is rare, and each write would take room for it.
             Box::pin(self.refuse_too_large(&txn)).await?;
         }
-        let command = |reply| Command::Txn(txn, Reply { doomed_keys, partitions, ..reply });
+        let command = |reply| Command::Txn(txn, Reply { doomed_keys, partitions, overdue_at, ..reply });
         Ok((self.ask(&commands, weight_bytes, command).await?, pin))
     }
 
@@ -476,7 +481,7 @@ impl UserKeys {
         let room = self.room.clone().acquire_many_owned(permits).await.map_err(|_| stopping())?;
         let place = commands.reserve().await.map_err(|_| stopping())?;
         let (to, answer) = oneshot::channel();
-        place.send(command(Reply { to, room, weight_bytes, doomed_keys: 0, partitions: 0, traced }));
+        place.send(command(Reply { weight_bytes, traced, ..Reply::new(to, room) }));
         let lost = || TxnFailure::Undetermined("the store stopped before it answered".to_owned());
         answer.await.unwrap_or_else(|_| Err(lost()))
     }

@@ -1,5 +1,6 @@
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{BeginOnDrop, Clock, Random, Shutdown, Supervisor, before};
 use engine::{Engine, ReadError};
@@ -162,11 +163,19 @@ impl Backend {
     }
 
     /// Runs a change until it is done or the request has taken too long; it may still happen then.
-    pub(crate) async fn within_timeout<T>(
+    pub(crate) fn within_timeout<T>(
         &self,
         change: impl Future<Output = Result<T, Status>>,
+    ) -> impl Future<Output = Result<T, Status>> {
+        self.until(self.clock.now() + self.config.request_timeout, change)
+    }
+
+    /// The same for one that has taken too long at `deadline`.
+    pub(crate) async fn until<T>(
+        &self,
+        deadline: Duration,
+        change: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let deadline = self.clock.now() + self.config.request_timeout;
         tokio::select! {
             // An outcome that is there counts, however late.
             biased;

@@ -169,8 +169,8 @@ table! {
         /// A read waited too long for the server to catch up.
         TimeoutWaitAppliedIndex = Unavailable
             "etcdserver: request timed out, waiting for the applied index took too long",
-        /// The store cannot do it now, and has not: nobody leads, or the engine does not answer. (In etcd a change of
-        /// members that are out of reach ends so.)
+        /// The store cannot do it now, and has not: nobody leads, the engine does not answer, or more writes wait than it
+        /// takes in time. (In etcd a change of members that are out of reach ends so.)
         Unhealthy = Unavailable "etcdserver: unhealthy cluster",
         /// Stored data is damaged; the server does not guess.
         Corrupt = DataLoss "etcdserver: corrupt cluster",

@@ -21,6 +21,7 @@ pub(crate) mod remote;
 pub(crate) mod service;
 mod standing;
 mod throttle;
+pub(crate) mod time_left;
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -1,5 +1,7 @@
 //! What a sequencer is asked to do, what it answers, and what can be told of a command before it is evaluated.
 
+use std::time::Duration;
+
 use base::{PlantedBug, is_planted};
 use layout::system::Alarm;
 use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
@@ -31,6 +33,8 @@ pub(crate) struct Reply<T> {
     pub(crate) doomed_keys: usize,
     /// How many partitions were known when the command was sent where it is: it belongs there as long as there are no more.
     pub(crate) partitions: usize,
+    /// From when on it goes behind all that are not overdue.
+    pub(crate) overdue_at: Duration,
     /// Of a request that is traced.
     pub(crate) traced: Option<Box<Traced>>,
 }
@@ -122,6 +126,11 @@ impl Command {
         }
     }
 
+    /// The end of a lease never is: it has no client that would give up.
+    pub(super) fn is_overdue(&self, now: Duration) -> bool {
+        matches!(self, Command::Txn(_, reply) if reply.overdue_at < now)
+    }
+
     pub(crate) fn fail(self, failure: TxnFailure) {
         match self {
             Command::Txn(_, reply) => reply.answer(Err(failure)),
@@ -178,6 +187,19 @@ fn leases_of(txn: &Txn) -> Vec<LeaseId> {
 }
 
 impl<T> Reply<T> {
+    /// Of a command that weighs nothing, and has time.
+    pub(crate) fn new(to: oneshot::Sender<Result<T, TxnFailure>>, room: OwnedSemaphorePermit) -> Reply<T> {
+        Reply {
+            to,
+            room,
+            weight_bytes: 0,
+            doomed_keys: 0,
+            partitions: 0,
+            overdue_at: Duration::MAX,
+            traced: None,
+        }
+    }
+
     pub(super) fn begin(&mut self, step: Step) {
         if let Some(traced) = &mut self.traced {
             traced.begin(step);

@@ -17,6 +17,7 @@ mod log_reader;
 mod long_histories;
 mod migration;
 mod model;
+mod overdue;
 mod owners;
 mod ownership;
 mod partitions;

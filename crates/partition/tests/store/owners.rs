@@ -208,7 +208,7 @@ async fn an_older_range_that_is_read_once_its_owner_leads_misses_no_key_that_was
             let (tenure, request) = leader.asked().await;
             leader.says.send(ToOwner::Granted(tenure, request, grant_of(newest, newest))).unwrap();
         };
-        join(keys.carry_out(Txn::only(Op::Range(range))), granting).await.0.unwrap()
+        join(keys.carry_out(Txn::only(Op::Range(range)), Duration::MAX), granting).await.0.unwrap()
     };
     let (_, unread) = join(owner.store.own(from_leader, to_leader), script).await;
     machine.compact(newest).await;

@@ -19,7 +19,7 @@ use crate::backend::Backend;
 use crate::error::EtcdError;
 use crate::peer::forward::{Forwarded, Forwarding, body_bytes_max};
 use crate::peer::packed::ForMembers;
-use crate::peer::{Peers, caller, not_leading};
+use crate::peer::{Peers, caller, not_leading, time_left};
 use crate::trace::Traces;
 
 /// See the module.
@@ -108,6 +108,7 @@ impl ForMembers for Calls {
         };
         let on_behalf = caller::named(request.headers());
         request.extensions_mut().insert(on_behalf);
+        time_left::hear(&mut request);
         let span = match &self.backend.traces {
             Some(_) if !is_endless(request.uri().path()) => {
                 Traces::of_peer(request.uri().path(), request.headers())

@@ -130,7 +130,7 @@ impl ServerMetrics {
                     CORRUPT no change";
         registry.register("orlop_alarms", help, server.alarms.clone());
         let owned = "Whether this server leads; orlop_partitions_owned has its share";
-        let txns = "Transactions that wait for the partition's sequencer";
+        let txns = "Transactions that wait for the partition's sequencer, but for overdue ones that it has set aside";
         let bytes = "About how many bytes the transactions take that wait or are being committed";
         for (name, help, gauge) in [
             ("owned", owned, &server.owned),

@@ -94,7 +94,7 @@ impl Forwarding<'_> {
         let (head, body) = request.into_parts();
         let body = self.buffered(body).await?;
         let Sender { peers, clock, .. } = self.sender;
-        let late = self.sender.deadline(&head.headers);
+        let late = self.sender.deadline(&head.headers, &head.extensions);
         let _counted = peers.backlog.count(body.len());
         let mut tries = Tries::new(&peers.standing, &peers.owners, clock);
         let mut asks_owner = true;
@@ -155,7 +155,9 @@ impl Forwarding<'_> {
     /// As [`before`], for what comes before anything was sent: too late is certainly not done.
     async fn in_time<T>(&self, late: Duration, work: impl Future<Output = T>) -> Result<T, Status> {
         before(self.sender.clock, late, work).await.ok_or_else(|| {
-            warn!(reason = self.sender.peers.standing.link.trouble(), "a call found no leader in time");
+            let reason =
+                Some(self.sender.peers.standing.link.trouble()).filter(|trouble| !trouble.is_empty());
+            warn!(reason, "a call found no leader in time");
             EtcdError::Unhealthy.into()
         })
     }

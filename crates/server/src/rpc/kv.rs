@@ -1,5 +1,6 @@
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -27,6 +28,7 @@ use crate::convert::{from_proto, to_proto};
 use crate::error::EtcdError;
 use crate::failure;
 use crate::inline::own_task;
+use crate::peer::time_left;
 
 /// How often the newest state is read when it is compacted under the read: each time history has been given up at a
 /// revision that was the newest a moment ago.
@@ -96,8 +98,10 @@ impl KvService {
             backend.admit(cost_bytes(&txn)).await?;
         }
         let proposal = backend.metrics.proposal_pending();
+        let deadline = backend.clock.now() + time_left::of(extensions, backend.config.request_timeout);
         // Pinned here: a future that is handed on takes its room twice.
-        let answered = backend.within_timeout(pin!(carry_out(&backend.store.keys, txn, turns))).await;
+        let change = pin!(carry_out(&backend.store.keys, (txn, deadline), turns));
+        let answered = backend.until(deadline, change).await;
         proposal.ended(&answered);
         answered.inspect(|(outcome, _)| backend.metrics.mvcc.observe(outcome))
     }
@@ -121,7 +125,7 @@ impl KvService {
 /// Has a transaction happen, and reads its answer when there is room for that.
 async fn carry_out(
     keys: &UserKeys,
-    txn: Txn,
+    (txn, deadline): (Txn, Duration),
     turns: Option<&Turns>,
 ) -> Result<(TxnOutcome, Option<AnswerRoom>), Status> {
     let held = keys_held(&txn);
@@ -130,7 +134,7 @@ async fn carry_out(
         turns.filter(|_| held > 1).map(|turns| Box::pin(turns.list(held <= PAGE_KEYS_MAX))),
     )
     .await;
-    let done = keys.carry_out(txn).await.map_err(failure::txn)?;
+    let done = keys.carry_out(txn, deadline).await.map_err(failure::txn)?;
     let bytes = done.value_bytes();
     let room = turns.filter(|_| Turns::is_large(bytes)).map(|turns| Box::pin(turns.answer(bytes)));
     let room = OptionFuture::from(room).await;

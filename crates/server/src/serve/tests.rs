@@ -257,6 +257,22 @@ async fn a_list_that_is_refused_in_its_turn_is_counted() {
 }
 
 #[tokio::test]
+async fn a_write_is_given_up_when_the_server_that_has_forwarded_it_does() {
+    let clock = ManualClock::default();
+    let kv = KvService(server(clock.clone()).await.shared.backend.clone());
+    let put = PutRequest { key: "a".into(), ..PutRequest::default() };
+    let mut put = http::Request::builder().header("orlop-time-left", "2000").body(put).unwrap();
+    crate::peer::time_left::hear(&mut put);
+    // The store does not get to run.
+    let mut asked = kv.put(tonic::Request::from_http(put));
+    assert!(asked.as_mut().now_or_never().is_none());
+    clock.advance(Duration::from_millis(1999));
+    assert!(asked.as_mut().now_or_never().is_none());
+    clock.advance(Duration::from_millis(1));
+    assert_eq!(asked.now_or_never().unwrap().unwrap_err().message(), "etcdserver: request timed out");
+}
+
+#[tokio::test]
 async fn the_connection_of_a_server_outlives_more_cancelled_calls_than_that_of_a_client() {
     const HEADERS: u8 = 1;
     const GOAWAY: u8 = 7;

@@ -11,7 +11,7 @@ impl Forwarding<'_> {
     /// Carries out what another member has forwarded to this one, which leads; or has the owner of the keys do it, whom the
     /// other member may not reach. Nothing goes further than from the leader to an owner.
     pub(crate) async fn carry_out_or_pass_on(&self, service: &str, request: Request<Body>) -> Response<Body> {
-        let late = self.sender.deadline(request.headers());
+        let late = self.sender.deadline(request.headers(), request.extensions());
         let done = self.owned_here_or_there(service, request, late).await;
         done.unwrap_or_else(Status::into_http)
     }

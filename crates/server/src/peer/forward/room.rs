@@ -1,6 +1,8 @@
 //! How much may be on its way to other members, and to each of them.
 
-use base::{Counted, Tally, Turn, Window};
+use std::time::Duration;
+
+use base::{Clock, Counted, Tally, Turn, Window};
 
 use crate::peer::packed::BODY_BYTES_MAX;
 
@@ -16,6 +18,11 @@ const READING_MUCH_MAX: usize = 256;
 /// Calls with keep-alives on one connection, of 4 KiB at most. They have room of their own: they need no commit, and leases would run
 /// out while writes wait for the engine.
 const RENEWING_MAX: usize = 1024;
+/// A call is overdue when it has less time left: a second before it is at the other end, so that it can be begun there (ADR 0067).
+const FORWARD_TIME_LEFT_MIN: Duration = Duration::from_secs(3);
+/// So much of small calls that are overdue waits among the others: next to nothing of what is sent while those keep coming, and enough
+/// to fill the room soon when they do not.
+const OVERDUE_BYTES_MAX: usize = 256 << 10;
 /// The bytes are counted in pieces of this size.
 const BYTES_PER_PERMIT: usize = 1 << 10;
 
@@ -31,6 +38,10 @@ pub(crate) struct Share {
     large: Window,
     reading_much: Window,
     renewing: Window,
+    /// Of [`OVERDUE_BYTES_MAX`].
+    overdue_small: Window,
+    /// For one call that is large or reads much. It may wait for long where small ones have room.
+    overdue_other: Window,
 }
 
 /// The room that one call takes, until it is dropped.
@@ -54,9 +65,27 @@ impl Room {
         (self.calls.taken(), self.bytes.taken() * BYTES_PER_PERMIT)
     }
 
+    /// As [`Room::take`]. Calls that have so little time `left` that they are overdue let all others go first, but for a few at a time.
+    pub(in crate::peer) async fn take_by_age(
+        &self,
+        share: &Share,
+        (bytes, reads_much): (usize, bool),
+        (clock, left): (&dyn Clock, impl Fn() -> Duration),
+    ) -> Taken {
+        tokio::select! {
+            biased;
+            taken = self.take(share, bytes, reads_much) => return taken,
+            () = async { clock.sleep(left().saturating_sub(FORWARD_TIME_LEFT_MIN)).await } => {}
+        }
+        let overdue =
+            if reads_much || bytes > BODY_BYTES_MAX { &share.overdue_other } else { &share.overdue_small };
+        let _among_the_others = overdue.take(pieces_of(bytes)).await;
+        self.take(share, bytes, reads_much).await
+    }
+
     /// Waits until there is room for a call with a body of so many bytes, on the connection with this share. Cancel-safe.
     pub(in crate::peer) async fn take(&self, share: &Share, bytes: usize, reads_much: bool) -> Taken {
-        let pieces = bytes / BYTES_PER_PERMIT + 1;
+        let pieces = pieces_of(bytes);
         // The narrowest first: who waits there holds nothing that others need.
         Taken::Call {
             _reading_much: if reads_much { Some(share.reading_much.take(1).await) } else { None },
@@ -65,6 +94,10 @@ impl Room {
             _of_room: [self.calls.take(1).await, self.bytes.take(pieces).await],
         }
     }
+}
+
+fn pieces_of(bytes: usize) -> usize {
+    bytes / BYTES_PER_PERMIT + 1
 }
 
 impl Share {
@@ -83,6 +116,8 @@ impl Default for Share {
             large,
             reading_much: Window::new(READING_MUCH_MAX),
             renewing: Window::new(RENEWING_MAX),
+            overdue_small: Window::new(OVERDUE_BYTES_MAX / BYTES_PER_PERMIT),
+            overdue_other: Window::new(1),
         }
     }
 }
@@ -109,6 +144,7 @@ impl Backlog {
 mod tests {
     use std::pin::pin;
 
+    use base::ManualClock;
     use futures_util::FutureExt;
 
     use super::*;
@@ -140,6 +176,52 @@ mod tests {
         let mut waiting = pin!(room.take(&share, 1536 << 10, false));
         assert!((&mut waiting).now_or_never().is_none());
         assert!(room.take(&share, 100, false).now_or_never().is_some());
+    }
+
+    /// In which order calls are sent, each of a name, a size and the seconds that it has left, while those of this size that fill the
+    /// room are answered one by one. A second passes before the last one comes.
+    fn order_behind(filling_bytes: usize, calls: &[(char, usize, u64)]) -> String {
+        let (room, share, clock) = (Room::new(), Share::default(), ManualClock::default());
+        let (mut filling, mut sent) = (fill(&room, &share, filling_bytes), Vec::new());
+        let mut waiting = Vec::new();
+        for step in 0..2 * calls.len() + 1 {
+            if step == calls.len() - 1 {
+                clock.advance(Duration::from_secs(1));
+            }
+            match calls.get(step) {
+                Some(&(name, bytes, left)) => {
+                    let left = move || Duration::from_secs(left);
+                    waiting.push((name, Box::pin(room.take_by_age(&share, (bytes, false), (&clock, left)))));
+                }
+                None => drop(filling.pop()),
+            }
+            waiting.retain_mut(|(name, call)| {
+                call.now_or_never().map(|taken| sent.push((*name, taken))).is_none()
+            });
+        }
+        sent.into_iter().map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn calls_that_are_overdue_let_the_others_go_first_but_for_a_few_and_go_when_there_is_room() {
+        const LARGE: usize = 1 << 20;
+        let large = [('a', LARGE, 4), ('b', LARGE, 4), ('c', LARGE, 5), ('d', LARGE, 7)];
+        assert_eq!(order_behind(LARGE, &large), "cadb");
+        // Three of them fit into 256 KiB.
+        let small =
+            ['a', 'b', 'c', 'd', 'e'].map(|name| (name, BODY_BYTES_MAX, if name == 'e' { 7 } else { 4 }));
+        assert_eq!(order_behind(BODY_BYTES_MAX, &small), "abced");
+    }
+
+    #[test]
+    fn a_small_call_that_is_overdue_does_not_wait_for_a_large_one() {
+        let (room, share, clock) = (Room::new(), Share::default(), ManualClock::default());
+        let (_large, mut small) = (fill(&room, &share, 1 << 20), fill(&room, &share, 100));
+        let overdue = |bytes| Box::pin(room.take_by_age(&share, (bytes, false), (&clock, || Duration::ZERO)));
+        let mut calls = [1 << 20, 100].map(overdue);
+        assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+        small.pop();
+        assert_eq!(calls.each_mut().map(|call| call.now_or_never().is_some()), [false, true]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use base::{Clock, PlantedBug, before, is_planted};
 use bytes::Bytes;
 use fleet::Unsent;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, Method, Request, Response, Uri, Version, header};
+use http::{Extensions, HeaderMap, HeaderName, Method, Request, Response, Uri, Version, header};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use model::Revision;
@@ -23,7 +23,7 @@ use crate::clients::{Caller, Turns};
 use crate::error::EtcdError;
 use crate::grpc::message::{message_of, whole_answer};
 use crate::grpc::paths::{COMPACT, KEEP_ALIVE, MOVE, REVOKE, is_keyed, may_bring_much};
-use crate::peer::{Connection, Peers, answers, caller, packed};
+use crate::peer::{Connection, Peers, answers, caller, packed, time_left};
 use crate::trace;
 
 /// Headers of one connection, which are not passed on to another.
@@ -52,9 +52,19 @@ pub(crate) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// When a call is given up: what its client allows, if that is less than this server does.
-    pub(super) fn deadline(&self, headers: &HeaderMap) -> Duration {
-        self.clock.now() + time_limit(headers).unwrap_or(self.request_timeout).min(self.request_timeout)
+    /// When a call is given up: what its client allows, or the server that has forwarded it here, if that is less than this one does.
+    pub(super) fn deadline(&self, headers: &HeaderMap, extensions: &Extensions) -> Duration {
+        self.clock.now() + self.time_for(headers, extensions)
+    }
+
+    fn time_for(&self, headers: &HeaderMap, extensions: &Extensions) -> Duration {
+        time_limit(headers).unwrap_or(Duration::MAX).min(time_left::of(extensions, self.request_timeout))
+    }
+
+    /// What is left for a call with this deadline of the time that the servers allow.
+    fn time_left(&self, head: &Parts, late: Duration) -> Duration {
+        let waited = (self.clock.now() + self.time_for(&head.headers, &head.extensions)).saturating_sub(late);
+        time_left::of(&head.extensions, self.request_timeout).saturating_sub(waited)
     }
 
     /// Has another member carry a call out; `None` when that one has certainly done nothing.
@@ -67,10 +77,14 @@ impl Sender<'_> {
     ) -> Result<Option<Response<Body>>, Status> {
         let may_take_long = [COMPACT, MOVE].contains(&head.uri.path());
         let reads_much = !brings_little && may_bring_much(head.uri.path());
+        let (share, room) = (&connection.shared.share, &self.peers.room);
         let room = async {
             match head.uri.path() {
-                KEEP_ALIVE => connection.shared.share.take_for_renewals().await,
-                _ => self.peers.room.take(&connection.shared.share, body.len(), reads_much).await,
+                KEEP_ALIVE => share.take_for_renewals().await,
+                _ => {
+                    let left = || self.time_left(head, late);
+                    room.take_by_age(share, (body.len(), reads_much), (self.clock, left)).await
+                }
             }
         };
         let Some(room) = before(self.clock, late, room).await else {
@@ -78,8 +92,10 @@ impl Sender<'_> {
             return Err(EtcdError::Unhealthy.into());
         };
         let together = brings_little && goes_together(head, body);
-        let sending =
-            pin!(self.exchange(head, body, (connection, room), together).instrument(trace::forward()));
+        let sending = pin!(
+            self.exchange((head, self.time_left(head, late)), body, (connection, room), together)
+                .instrument(trace::forward())
+        );
         let sent = match may_take_long {
             // An end that is not there shows in the connection.
             true => sending.await,
@@ -133,7 +149,7 @@ impl Sender<'_> {
     /// The answer of another member: to a call that goes with others, where it can, or by itself.
     async fn exchange(
         &self,
-        head: &Parts,
+        (head, left): (&Parts, Duration),
         body: &Bytes,
         (connection, room): (&Connection, Taken),
         goes_together: bool,
@@ -141,20 +157,22 @@ impl Sender<'_> {
         if let Some(queue) = goes_together.then(|| self.peers.together(connection)).flatten() {
             let mut headers = HeaderMap::new();
             self.say(&mut headers, head);
+            time_left::say(&mut headers, left, self.request_timeout);
             let answer = queue.send(head.uri.path(), headers, body.clone(), room).await?;
             self.note_revision(head, &answer.body);
             return packed::response_of(answer).map_err(Unsent::Perhaps);
         }
-        Box::pin(self.exchange_alone(head, body, connection)).await
+        Box::pin(self.exchange_alone((head, left), body, connection)).await
     }
 
     async fn exchange_alone(
         &self,
-        head: &Parts,
+        (head, left): (&Parts, Duration),
         body: &Bytes,
         connection: &Connection,
     ) -> Result<Response<Body>, Unsent> {
-        let request = self.addressed(head, whole(body), connection).map_err(Unsent::Certainly)?;
+        let mut request = self.addressed(head, whole(body), connection).map_err(Unsent::Certainly)?;
+        time_left::say(request.headers_mut(), left, self.request_timeout);
         let (answer, body) = connection.send(request).await?.into_parts();
         // All of it at once, however fast the client takes it: what is left on the connection holds others up there.
         let body = body.collect().await.map_err(|error| Unsent::Perhaps(error.to_string()))?;

@@ -50,7 +50,7 @@ impl Forwarding<'_> {
     pub(super) async fn pass_snapshot(&self, request: Request<Body>) -> Result<Forwarded, Status> {
         let (head, body) = request.into_parts();
         let body = self.buffered(body).await?;
-        let (peers, late) = (self.sender.peers, self.sender.deadline(&head.headers));
+        let (peers, late) = (self.sender.peers, self.sender.deadline(&head.headers, &head.extensions));
         let mut tries = Tries::new(&peers.standing, &peers.owners, self.sender.clock);
         let response = loop {
             let connection = match self.in_time(late, peers.standing.route(None)).await? {
