@@ -11,12 +11,12 @@ use proto::etcdserverpb::{
 };
 
 use super::Stage;
-use super::objects::{MANY, Objects, fill, filling, update_each, updating};
+use super::objects::{MANY, Objects, count, fill, filling, update_each, updating};
 use super::stalls::Standstills;
 use crate::connection::{Error, Link};
 use crate::cost::mib;
 use crate::drive::{Driven, Pace, Turn, drive};
-use crate::requests::{EVENTS, Kind, OTHERS, PODS};
+use crate::requests::{EVENTS, OTHERS, PODS};
 use crate::system::System;
 
 /// The load beside which it happens: steady, so that the seconds can be compared.
@@ -56,7 +56,7 @@ pub(super) async fn expiry(
     let work = async {
         let driven = standstills.during(updates).await?;
         // What is put off until then is not felt.
-        left = count(&link, EVENTS).await?;
+        left = count(&link, 0, EVENTS).await?;
         Ok(driven)
     };
     let driven = stage.measure(row, work).await?;
@@ -66,10 +66,10 @@ pub(super) async fn expiry(
     }
     stage.extra(row, "keys left when the updates end", left as f64);
     let deadline = granted + after * EXPIRY_WAITS;
-    while count(&stage.link, EVENTS).await? > 0 && SystemClock.now() < deadline {
+    while count(&stage.link, 0, EVENTS).await? > 0 && SystemClock.now() < deadline {
         SystemClock.sleep(Duration::from_millis(200)).await;
     }
-    let left = count(&stage.link, EVENTS).await?;
+    let left = count(&stage.link, 0, EVENTS).await?;
     stage.extra(row, "keys left", left as f64);
     Ok(())
 }
@@ -96,13 +96,6 @@ async fn leased(stage: &Stage<'_>, lease_keys: u64, value_bytes: usize) -> Resul
     };
     drive(&stage.link, filling(stage), operation).await?;
     Ok(())
-}
-
-async fn count(link: &Link, kind: Kind) -> Result<i64, Error> {
-    let (key, range_end) = kind.bounds();
-    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    let answer: RangeResponse = link.connection(0)?.call(&link.range, &request).await?;
-    Ok(answer.count)
 }
 
 /// Updates while history is compacted, to what was the newest revision the time before.

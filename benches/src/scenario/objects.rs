@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use base::{Clock, SystemClock};
 use bytes::Bytes;
-use proto::etcdserverpb::{RangeResponse, TxnResponse};
+use proto::etcdserverpb::{RangeRequest, RangeResponse, TxnResponse};
 use proto::mvccpb::KeyValue;
 
 use super::{Scenario, Stage};
-use crate::connection::Error;
+use crate::connection::{Error, Link};
 use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{self, Kind, LEASES, PODS};
 use crate::system::System;
@@ -155,6 +155,14 @@ impl Objects {
             false => Err("an object that was written cannot be read".into()),
         }
     }
+}
+
+/// How many objects of a kind the store has, asked on the connection of this client.
+pub(super) async fn count(link: &Link, client: usize, kind: Kind) -> Result<u64, Error> {
+    let (key, range_end) = kind.bounds();
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let answer: RangeResponse = link.connection(client)?.call(&link.range, &request).await?;
+    Ok(u64::try_from(answer.count)?)
 }
 
 /// Clients that create objects, numbered from those there are on.

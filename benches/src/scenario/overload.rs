@@ -3,10 +3,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use proto::etcdserverpb::{RangeRequest, RangeResponse};
-
 use super::Stage;
-use super::objects::Objects;
+use super::objects::{Objects, count};
 use crate::connection::{CallError, Error, Link};
 use crate::drive::{Pace, Turn, drive};
 use crate::requests::PODS;
@@ -44,15 +42,8 @@ pub(super) async fn play(stage: &mut Stage<'_>, value_bytes: usize) -> Result<()
     };
     let pace = Pace::full(CLIENTS, stage.scale.phase * PHASES);
     let Some(driven) = stage.measure(ROW, drive(&link, pace, create)).await? else { return Ok(()) };
-    let unacknowledged = count(&stage.link).await?.saturating_sub(driven.ops);
+    let unacknowledged = count(&stage.link, 0, PODS).await?.saturating_sub(driven.ops);
     stage.extra(ROW, "failed", failed.get() as f64);
     stage.extra(ROW, "of these written", unacknowledged as f64);
     Ok(())
-}
-
-async fn count(link: &Link) -> Result<u64, Error> {
-    let (key, range_end) = PODS.bounds();
-    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    let found: RangeResponse = link.connection(0)?.call(&link.range, &request).await?;
-    Ok(u64::try_from(found.count)?)
 }

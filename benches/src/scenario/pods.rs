@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use tokio::task::LocalSet;
 
-use super::objects::{Objects, fill, updating, updating_until};
+use super::objects::{Objects, count, fill, updating, updating_until};
 use super::{Stage, probes};
 use crate::connection::{Endpoint, Error, Link};
 use crate::drive::{Driven, Pace, Turn, drive};
@@ -271,13 +271,9 @@ pub(super) fn counting(
     let link = link.clone();
     async move {
         let operation = move |turn: Turn| async move {
-            let (key, range_end) = PODS.bounds();
-            let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-            let answer: RangeResponse =
-                turn.link.connection(turn.client)?.call(&turn.link.range, &request).await?;
-            match u64::try_from(answer.count)? == pods {
-                true => Ok(Some(1)),
-                false => Err(format!("{} pods were counted of {pods}", answer.count).into()),
+            match count(&turn.link, turn.client, PODS).await? {
+                counted if counted == pods => Ok(Some(1)),
+                counted => Err(format!("{counted} pods were counted of {pods}").into()),
             }
         };
         drive(&link, Pace::full(CALLERS, time), operation).await
