@@ -22,7 +22,7 @@ use hyper_util::rt::TokioExecutor;
 use tokio::sync::mpsc;
 use tokio::task::coop::unconstrained;
 
-use crate::task_turns::CallTurns;
+use crate::task_turns::ConnectionTurns;
 
 /// Passes over a connection and its calls before other tasks run. A read is answered after two.
 const PASSES_MAX: usize = 4;
@@ -75,15 +75,18 @@ pub(crate) struct InlineCalls {
     begun: mpsc::UnboundedReceiver<Call>,
     running: FuturesUnordered<Inline>,
     /// For those that are not. None where there is no lease to lose.
-    turns: Option<Arc<CallTurns>>,
+    turns: Option<Arc<ConnectionTurns>>,
     wakes: Arc<Wakes>,
     clock: Arc<dyn Clock>,
 }
 
 impl InlineCalls {
-    pub(crate) fn new(clock: Arc<dyn Clock>, turns: Option<CallTurns>) -> (InlineExecutor, InlineCalls) {
+    pub(crate) fn new(
+        clock: Arc<dyn Clock>,
+        turns: Option<Arc<ConnectionTurns>>,
+    ) -> (InlineExecutor, InlineCalls) {
         let (executor, begun) = mpsc::unbounded_channel();
-        let (running, turns) = (FuturesUnordered::new(), turns.map(Arc::new));
+        let running = FuturesUnordered::new();
         let calls = InlineCalls { begun, running, turns, wakes: Arc::default(), clock };
         (InlineExecutor(executor), calls)
     }
@@ -141,7 +144,7 @@ impl InlineCalls {
     /// Gives the call a task, which goes on when this is dropped.
     fn spawn(&self, call: Call) {
         match self.turns.clone() {
-            Some(turns) => TokioExecutor::new().execute(turns.run(call)),
+            Some(turns) => TokioExecutor::new().execute(turns.run_call(call)),
             None => TokioExecutor::new().execute(call),
         }
     }

@@ -28,7 +28,7 @@ use crate::hand_over::KeepsLead;
 use crate::inline::{InlineCalls, InlineExecutor, own_task};
 use crate::server::{Server, Shared};
 use crate::socket::Socket;
-use crate::task_turns::{CallTurns, TaskTurns};
+use crate::task_turns::ConnectionTurns;
 use crate::tls::{ClientName, TlsAcceptor};
 
 /// How much a client may send on one stream before it is read: the largest usual request, so that it takes one round
@@ -158,12 +158,12 @@ impl Server {
                     };
                     tune(&stream, listener.serves);
                     let (shared, lead) = (self.shared.clone(), lead.clone());
-                    let connection = Connection { shared, serves: listener.serves, peer, seat, lead };
+                    let (serves, turns) = (listener.serves, task_turns(&shared, listener.serves));
+                    let connection = Connection { shared, serves, peer, seat, lead, turns: turns.clone() };
                     let work = connection.run(stream, listener.tls.clone(), shutdown.child(), cut.child());
                     let token = connections.token();
-                    let observes = listener.serves == Serves::Observation;
-                    let place = observes.then(|| self.shared.observers.enter());
-                    let turns = task_turns(&self.shared).filter(|_| listener.serves == Serves::Everything);
+                    let place = (serves == Serves::Observation).then(|| self.shared.observers.enter());
+                    let turns = turns.filter(|_| serves == Serves::Everything);
                     let clock = clock.clone();
                     self.shared.supervisor.spawn("connection", TaskKind::Request, async move {
                         // Else the task would take room for it once for each of them.
@@ -192,8 +192,9 @@ impl Server {
 }
 
 /// None where there is no lease to lose.
-fn task_turns(shared: &Shared) -> Option<Arc<TaskTurns>> {
-    shared.backend.peers.as_ref().map(|peers| peers.task_turns.clone())
+fn task_turns(shared: &Shared, serves: Serves) -> Option<Arc<ConnectionTurns>> {
+    let peers = shared.backend.peers.as_ref()?;
+    Some(ConnectionTurns::new(peers.task_turns.clone(), serves == Serves::Everything))
 }
 
 /// A client's connection.
@@ -205,6 +206,7 @@ struct Connection {
     seat: Option<Seat>,
     /// For the calls of a client that are on their way when the server stops.
     lead: Option<KeepsLead>,
+    turns: Option<Arc<ConnectionTurns>>,
 }
 
 impl Connection {
@@ -221,9 +223,8 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Connection { shared, serves, peer, seat, lead } = self;
-        let turns = task_turns(&shared).map(|all| CallTurns::new(all, serves == Serves::Everything));
-        let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone(), turns);
+        let Connection { shared, serves, peer, seat, lead, turns } = self;
+        let (executor, mut calls) = InlineCalls::new(shared.backend.clock.clone(), turns.clone());
         let builder = connection_builder(&shared.backend.config, serves, executor);
         let (clock, metrics) = (shared.backend.clock.clone(), shared.backend.metrics.clone());
         // Servers may ask one another as often as they like.
@@ -232,6 +233,9 @@ impl Connection {
         let calling = caller.clone();
         let turns_of_peer = caller.is_none().then(Arc::<Turns>::default);
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+            if let Some(turns) = &turns {
+                turns.hear(request.uri().path());
+            }
             if let Some(turns) = &turns_of_peer {
                 request.extensions_mut().insert(turns.clone());
             }

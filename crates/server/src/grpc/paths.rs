@@ -6,7 +6,7 @@ const FORWARDED: [&str; 15] = [
     DELETE_RANGE,
     TXN,
     COMPACT,
-    "/etcdserverpb.Lease/LeaseGrant",
+    GRANT,
     REVOKE,
     TIME_TO_LIVE,
     LEASES,
@@ -22,6 +22,8 @@ const FORWARDED: [&str; 15] = [
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+/// Begins a lease.
+pub(crate) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 /// Deletes the keys of a lease.
 pub(crate) const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 /// May list all keys of a lease.

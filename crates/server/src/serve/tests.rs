@@ -14,7 +14,8 @@ use layout::KeySpace;
 use partition::{Settings, Store, World};
 use prometheus_client::registry::Registry;
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::lease_client::LeaseClient;
+use proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest};
 use proto::service::kv_server::Kv;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
 use tokio::runtime::Builder;
@@ -101,12 +102,16 @@ pub(crate) async fn server_in(world: World, settings: Settings) -> Server {
 
 /// A client of a connection that nobody serves yet.
 async fn connect(pipe: DuplexStream) -> KvClient<Channel> {
+    KvClient::new(channel(pipe).await)
+}
+
+async fn channel(pipe: DuplexStream) -> Channel {
     let mut pipe = Some(pipe);
     let connector = tower::service_fn(move |_| {
         let pipe = pipe.take().ok_or(io::Error::from(io::ErrorKind::NotConnected));
         std::future::ready(pipe.map(TokioIo::new))
     });
-    KvClient::new(Endpoint::from_static("http://x").connect_with_connector(connector).await.unwrap())
+    Endpoint::from_static("http://x").connect_with_connector(connector).await.unwrap()
 }
 
 async fn serve<S>(server: Server, stream: S, stopping: Shutdown)
@@ -120,6 +125,7 @@ where
         peer,
         seat: server.seat(Serves::Everything, peer.ip()).ok().flatten(),
         lead: None,
+        turns: None,
     };
     connection.serve(stream, None, stopping, Shutdown::new()).await;
 }
@@ -285,7 +291,8 @@ async fn the_connection_of_a_server_outlives_more_cancelled_calls_than_that_of_a
         client.write_all(&[PREFACE, &cancelled, &get(last)].concat()).await.unwrap();
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
         let seat = server.seat(serves, peer.ip()).unwrap();
-        let connection = Connection { shared: server.shared.clone(), serves, peer, seat, lead: None };
+        let connection =
+            Connection { shared: server.shared.clone(), serves, peer, seat, lead: None, turns: None };
         let first_word = async move {
             let mut head = [0; 9];
             while ![HEADERS, GOAWAY].contains(&head[3]) {
@@ -297,6 +304,30 @@ async fn the_connection_of_a_server_outlives_more_cancelled_calls_than_that_of_a
         let serving = connection.serve(pipe, None, Shutdown::new(), Shutdown::new());
         assert_eq!(tokio::join!(serving, first_word).1, expected);
     }
+}
+
+#[tokio::test]
+async fn a_connection_takes_the_turns_of_lease_holders_from_its_first_grant_on() {
+    let (server, (ours, pipe)) = (server(ManualClock::default()).await, duplex(PIPE_BYTES));
+    let (serves, peer) = (Serves::Everything, SocketAddr::from(([127, 0, 0, 1], 1)));
+    let (seat, turns) = (server.seat(serves, peer.ip()).unwrap(), ConnectionTurns::new(Arc::default(), true));
+    let connection = Connection {
+        shared: server.shared.clone(),
+        serves,
+        peer,
+        seat,
+        lead: None,
+        turns: Some(turns.clone()),
+    };
+    let asking = async {
+        let channel = channel(ours).await;
+        let put = PutRequest { key: "a".into(), ..PutRequest::default() };
+        KvClient::new(channel.clone()).put(put).await.unwrap();
+        assert!(!turns.holds_leases());
+        LeaseClient::new(channel).lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await.unwrap();
+        assert!(turns.holds_leases());
+    };
+    tokio::join!(connection.serve(pipe, None, Shutdown::new(), Shutdown::new()), asking);
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
+use crate::grpc::paths::PUT;
 
 type Work = BoxFuture<'static, ()>;
 
@@ -24,23 +25,31 @@ enum As {
     CallOfClient,
     CallOfMember,
     Connection,
+    /// Of a client that has made this call before.
+    CallAfter(&'static str),
+    ConnectionAfter(&'static str),
 }
 
 struct Server {
     turns: Arc<TaskTurns>,
-    of_one: Arc<CallTurns>,
+    of_one: Arc<ConnectionTurns>,
     clock: ManualClock,
 }
 
 impl Server {
     fn spawn(&self, kind: As, work: Work) {
-        let (turns, clock) = (self.turns.clone(), Arc::new(self.clock.clone()));
+        let turns = ConnectionTurns::new(self.turns.clone(), !matches!(kind, As::CallOfMember));
+        let clock = Arc::new(self.clock.clone());
+        if let As::CallAfter(path) | As::ConnectionAfter(path) = kind {
+            turns.hear(path);
+        }
         match kind {
             As::Task => tokio::spawn(work),
-            As::CallOfOne => tokio::spawn(self.of_one.clone().run(work)),
-            As::CallOfClient => tokio::spawn(Arc::new(CallTurns::new(turns, true)).run(work)),
-            As::CallOfMember => tokio::spawn(Arc::new(CallTurns::new(turns, false)).run(work)),
-            As::Connection => tokio::spawn(async move { turns.run_connection(clock, work).await }),
+            As::CallOfOne => tokio::spawn(self.of_one.clone().run_call(work)),
+            As::CallOfClient | As::CallOfMember | As::CallAfter(_) => tokio::spawn(turns.run_call(work)),
+            As::Connection | As::ConnectionAfter(_) => {
+                tokio::spawn(async move { turns.run_connection(clock, work).await })
+            }
         };
     }
 }
@@ -51,7 +60,7 @@ fn run_before<const N: usize>((count, kind, takes): (usize, As, Duration), other
     // With these settings nothing goes by the machine's clock.
     let runtime = Builder::new_multi_thread().worker_threads(1).global_queue_interval(31).build().unwrap();
     let turns = Arc::<TaskTurns>::default();
-    let of_one = Arc::new(CallTurns::new(turns.clone(), true));
+    let of_one = ConnectionTurns::new(turns.clone(), true);
     let server = Server { turns, of_one, clock: ManualClock::default() };
     let (have_run, (tell, mut told)) = (Arc::new(AtomicUsize::new(0)), mpsc::unbounded_channel());
     runtime.block_on(async {
@@ -108,6 +117,14 @@ fn other_tasks_and_members_do_not_wait_for_a_crowd_of_connections_and_a_further_
             "{task}, {member}, {client} of {count}"
         );
     }
+}
+
+#[test]
+fn who_holds_leases_does_not_wait_for_a_crowd_of_connections() {
+    let others = [GRANT, KEEP_ALIVE, PUT].map(|path| [As::ConnectionAfter(path), As::CallAfter(path)]);
+    let others: [As; 6] = others.as_flattened().try_into().unwrap();
+    let before = run_before((20_000, As::Connection, Duration::ZERO), others);
+    assert_eq!(before.map(|before| before < 10_000), [true, true, true, true, false, false], "{before:?}");
 }
 
 #[test]

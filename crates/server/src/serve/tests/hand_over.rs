@@ -55,8 +55,9 @@ impl Two {
         let serves = Serves::Everything;
         let (peer, (ours, pipe)) = (SocketAddr::from(([127, 0, 0, 1], 1)), duplex(PIPE_BYTES));
         let (shared, seat) = (self.leader.shared.clone(), self.leader.seat(serves, peer.ip()).unwrap());
+        let turns = task_turns(&shared, serves);
         let serving =
-            Connection { shared, serves, peer, seat, lead }.serve(pipe, None, stop, Shutdown::new());
+            Connection { shared, serves, peer, seat, lead, turns }.serve(pipe, None, stop, Shutdown::new());
         let (client, connection) = h2::client::handshake(ours).await.unwrap();
         let both = async { tokio::join!(serving, connection).1 };
         self.leader.shared.supervisor.spawn("connection", TaskKind::Request, both);
