@@ -62,7 +62,7 @@ enum Play {
     Latency,
     CrowdOfReaders,
     CrowdOfWriters,
-    Overload,
+    Overload { row: &'static str, clients: usize },
     Straggler(Role),
     Takeover { row: &'static str, going: takeover::Going },
     Raw,
@@ -277,8 +277,10 @@ pub(crate) fn all(scale: &Scale) -> Vec<Scenario> {
     let about = "64 clients move megabytes at the same moment, beside node leases: for --bandwidth";
     add("many lists", about, &[crowd::LIST_ROW], 10 << 10, Play::CrowdOfReaders);
     add("large objects", about, &[crowd::CREATE_ROW], 1_000_000, Play::CrowdOfWriters);
-    let about = "45,000 clients create objects, more than a fleet on one machine answers in time";
-    add("overload", about, &[overload::ROW], 2048, Play::Overload);
+    let about = "more creates than a fleet on one machine answers in time, beside node leases";
+    for (row, value_bytes, clients) in overload::ROWS {
+        add(row, about, &[row], value_bytes, Play::Overload { row, clients });
+    }
     let about = "one server stands still for 90 ms of every 100, and clients use the others";
     for (name, role) in [("slow follower", Role::Follower), ("slow leader", Role::Leader)] {
         add(name, about, &role.rows(), 512, Play::Straggler(role));
@@ -344,9 +346,8 @@ impl Scenario {
             (Play::WatchFanOut(_), _) => vec![Orlop(1), Etcd(1), Tikv(3)],
             (Play::Fleet, _) => vec![Tikv(2), Tikv(3)],
             (Play::Latency | Play::Straggler(_), _) => vec![Etcd(3), Tikv(3)],
-            (Play::Takeover { .. } | Play::CrowdOfReaders | Play::CrowdOfWriters | Play::Overload, _) => {
-                vec![Tikv(3)]
-            }
+            (Play::Takeover { .. } | Play::CrowdOfReaders | Play::CrowdOfWriters, _) => vec![Tikv(3)],
+            (Play::Overload { .. }, _) => vec![Tikv(3)],
             (Play::Raw, _) => vec![Floor(0), Tikv(1)],
             (Play::Aged, _) => vec![Orlop(1), Etcd(1), Tikv(1)],
             (Play::Size { keys: 100_000 }, _) => vec![Orlop(1), Orlop(10), Orlop(100), Orlop(1000)],
@@ -377,7 +378,7 @@ impl Scenario {
             Play::Latency => latency::play(stage, self.value_bytes).await,
             Play::CrowdOfReaders => crowd::readers(stage, self.value_bytes).await,
             Play::CrowdOfWriters => crowd::writers(stage, self.value_bytes).await,
-            Play::Overload => overload::play(stage, self.value_bytes).await,
+            Play::Overload { row, clients } => overload::play(stage, row, (self.value_bytes, clients)).await,
             Play::Straggler(role) => straggler::play(stage, role, self.value_bytes).await,
             Play::WatchIdle => watches::idle(stage).await,
             Play::WatchStart => watches::from_the_past(stage, self.value_bytes).await,

@@ -8,7 +8,7 @@ use super::Stage;
 use super::objects::{Objects, fill};
 use super::pods::measure_beside;
 use crate::connection::{Error, Link};
-use crate::drive::{Pace, Turn, drive};
+use crate::drive::{Driven, Pace, Turn, drive};
 use crate::requests::{LEASES, PODS};
 
 /// An operation of both is an object.
@@ -41,7 +41,7 @@ pub(super) async fn readers(stage: &mut Stage<'_>, value_bytes: usize) -> Result
             turn.link.connection(turn.client)?.call(&turn.link.range, &request).await?;
         Ok(listed.kvs.len() as u64)
     };
-    beside_leases(stage, LIST_ROW, list).await
+    each_once(stage, LIST_ROW, list).await
 }
 
 /// Each creates one object.
@@ -50,23 +50,31 @@ pub(super) async fn writers(stage: &mut Stage<'_>, value_bytes: usize) -> Result
         return Ok(());
     }
     let objects = Objects::none(PODS, value_bytes);
-    beside_leases(stage, CREATE_ROW, async move |turn| objects.create(&turn, 0).await.map(|_| 1)).await
+    each_once(stage, CREATE_ROW, async move |turn| objects.create(&turn, 0).await.map(|_| 1)).await
 }
 
-/// Each client does the `work` once. The leases have other connections, as they have in kube-apiserver.
-async fn beside_leases(
+/// Each client does the `work` once.
+async fn each_once(
     stage: &mut Stage<'_>,
     row: &str,
     work: impl AsyncFnOnce(Turn) -> Result<u64, Error> + Clone + 'static,
 ) -> Result<(), Error> {
-    let leases = fill(stage, LEASES, NODES as u64, LEASE_BYTES).await?;
-    let time = stage.scale.row_time_max;
     let link = Rc::new(Link::open(&stage.running.endpoints, stage.connections).await?);
     let once = move |turn: Turn| {
         let work = work.clone();
         async move { if turn.round == 0 { work(turn).await.map(Some) } else { Ok(None) } }
     };
-    let crowd = drive(&link, Pace::full(CLIENTS, time), once);
-    measure_beside(stage, row, crowd, &leases, Pace { clients: NODES, time, rate: Some(LEASES_PER_SEC) })
-        .await
+    let crowd = drive(&link, Pace::full(CLIENTS, stage.scale.row_time_max), once);
+    beside_node_leases(stage, row, crowd).await
+}
+
+/// Measures a `crowd`, which has to have connections of its own: the leases do in kube-apiserver.
+pub(super) async fn beside_node_leases(
+    stage: &mut Stage<'_>,
+    row: &str,
+    crowd: impl Future<Output = Result<Driven, Error>>,
+) -> Result<(), Error> {
+    let leases = fill(stage, LEASES, NODES as u64, LEASE_BYTES).await?;
+    let pace = Pace { clients: NODES, time: stage.scale.row_time_max, rate: Some(LEASES_PER_SEC) };
+    measure_beside(stage, row, crowd, &leases, pace).await
 }

@@ -10,7 +10,7 @@ use layout::log::Epoch;
 use layout::map::PartitionMap;
 use model::{KeyRange, LeaseId, Revision};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
 use crate::asking::{Asking, Line};
@@ -19,7 +19,7 @@ use crate::lag::LAGGING_TIME_MIN;
 use crate::open::Opening;
 use crate::replica::Replica;
 use crate::rooms::Rooms;
-use crate::sequencer::{Command, Detached, Reach, Reply, Sequencer};
+use crate::sequencer::{Command, Detached, QueueRoom, Reach, Reply, Sequencer};
 use crate::shared_log::SharedLog;
 use crate::source::Source;
 use crate::state::Shared;
@@ -31,7 +31,7 @@ pub(crate) struct Ownership {
     pub(crate) shared: Arc<Shared>,
     pub(crate) replica: Replica,
     pub(crate) rooms: Rooms,
-    pub(crate) room: Arc<Semaphore>,
+    pub(crate) room: Arc<QueueRoom>,
     pub(crate) owned: Arc<Owned>,
 }
 
@@ -307,7 +307,7 @@ impl Ownership {
         let commands = room.commands.upgrade().ok_or_else(gone)?;
         let mut recalled = recalled.ok_or_else(gone)?;
         let deleting = async {
-            let room = self.room.clone().acquire_owned().await.map_err(|_| gone())?;
+            let room = self.room.take_least().await;
             let (to, answer) = oneshot::channel();
             commands
                 .send(Command::DeleteAttached(lease, count, Reply::new(to, room)))

@@ -30,21 +30,13 @@ use crate::reader::View;
 use crate::role::{Confirmed, Role};
 use crate::rooms::Rooms;
 use crate::route::only_touched;
-use crate::sequencer::{Answer, Command, Reply, TIME_LEFT_MIN};
+use crate::sequencer::{Answer, Command, QueueRoom, Reply, TIME_LEFT_MIN};
 use crate::splitting::{SplitFailure, Splitting};
 use crate::state::{Follower, PartitionLoad, Shared};
 use crate::traced::Traced;
 pub use answer::{ANSWER_BYTES_MAX, CarriedOut};
 use answered::Answered;
 use put_off::Patience;
-
-/// The transactions that wait for the sequencer together hold at most this many bytes; who comes later waits to
-/// wait, so that a flood of large writes cannot fill the memory.
-pub(crate) const WAITING_BYTES_MAX: usize = 128 << 20;
-/// The room in the queue is counted in pieces of this size.
-pub(crate) const ROOM_BYTES_PER_PERMIT: usize = 1 << 10;
-
-const ROOM_PERMITS: usize = WAITING_BYTES_MAX / ROOM_BYTES_PER_PERMIT;
 
 /// What waits for the sequencers, or for a turn at the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +56,7 @@ pub struct Waiting {
 pub struct UserKeys {
     shared: Arc<Shared>,
     commands: Arc<Commands>,
-    room: Arc<Semaphore>,
+    room: Arc<QueueRoom>,
     /// For those that are put off.
     put_off: Arc<Semaphore>,
     rooms: Rooms,
@@ -76,16 +68,6 @@ pub struct UserKeys {
     answered: Arc<Answered>,
 }
 
-/// Room for all transactions that may be under way.
-pub(crate) fn room() -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(ROOM_PERMITS))
-}
-
-/// Whether a transaction is under way that has taken some of this room.
-pub(crate) fn is_anybody_in(room: &Semaphore) -> bool {
-    room.available_permits() < ROOM_PERMITS
-}
-
 impl UserKeys {
     pub(crate) fn new(
         shared: Arc<Shared>,
@@ -93,7 +75,7 @@ impl UserKeys {
         (owned, assignments): (Arc<Owned>, Assignments),
         (leadership, role, clock): (Leadership, Arc<Role>, Arc<dyn Clock>),
     ) -> UserKeys {
-        let (room, put_off, answered) = (room(), put_off::room(), Arc::default());
+        let (room, put_off, answered) = (Arc::default(), put_off::room(), Arc::default());
         UserKeys {
             shared,
             commands,
@@ -109,7 +91,7 @@ impl UserKeys {
         }
     }
 
-    pub(crate) fn room(&self) -> Arc<Semaphore> {
+    pub(crate) fn room(&self) -> Arc<QueueRoom> {
         self.room.clone()
     }
 
@@ -226,7 +208,7 @@ impl UserKeys {
             txns: self.commands.waiting(),
             batches: self.shared.turns.waiting(),
             history_reads: self.shared.shared_steps.waiting() + self.shared.previous.waiting(),
-            bytes: ROOM_PERMITS.saturating_sub(self.room.available_permits()) * ROOM_BYTES_PER_PERMIT,
+            bytes: self.room.taken_bytes(),
         }
     }
 
@@ -281,8 +263,8 @@ impl UserKeys {
             // Boxed: it is rare, and each write would take room for it.
             Box::pin(self.refuse_too_large(&txn)).await?;
         }
-        let command = |reply| Command::Txn(txn, Reply { doomed_keys, partitions, overdue_at, ..reply });
-        Ok((self.ask(&commands, weight_bytes, command).await?, pin))
+        let command = |reply| Command::Txn(txn, Reply { doomed_keys, partitions, ..reply });
+        Ok((self.ask(&commands, (weight_bytes, overdue_at), command).await?, pin))
     }
 
     /// A view of the state that `at` asks for: exact, and with everything that was acknowledged before the call, also by
@@ -471,17 +453,15 @@ impl UserKeys {
     async fn ask<T>(
         &self,
         commands: &mpsc::Sender<Command>,
-        weight_bytes: usize,
+        (weight_bytes, overdue_at): (usize, Duration),
         command: impl FnOnce(Reply<T>) -> Command,
     ) -> Result<T, TxnFailure> {
         let stopping = || TxnFailure::Unavailable("the store is stopping".to_owned());
         let traced = Traced::queue();
-        let permits = (weight_bytes / ROOM_BYTES_PER_PERMIT + 1).min(ROOM_PERMITS);
-        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
-        let room = self.room.clone().acquire_many_owned(permits).await.map_err(|_| stopping())?;
+        let room = self.room.take(weight_bytes, self.clock.as_ref(), overdue_at).await;
         let place = commands.reserve().await.map_err(|_| stopping())?;
         let (to, answer) = oneshot::channel();
-        place.send(command(Reply { weight_bytes, traced, ..Reply::new(to, room) }));
+        place.send(command(Reply { weight_bytes, overdue_at, traced, ..Reply::new(to, room) }));
         let lost = || TxnFailure::Undetermined("the store stopped before it answered".to_owned());
         answer.await.unwrap_or_else(|_| Err(lost()))
     }

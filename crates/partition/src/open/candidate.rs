@@ -10,7 +10,7 @@ use layout::log::{Epoch, PartitionId, Slot};
 use layout::map::PartitionMap;
 use layout::meta::{Identity, Leader, LeaderTimes};
 use model::{KeyRange, Revision};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tracing::info;
 
 use super::loading::{Inherited, Loaded};
@@ -31,7 +31,7 @@ use crate::office::Office;
 use crate::ownership::{Owned, Ownership};
 use crate::replica::Replica;
 use crate::rooms::{self, Rooms};
-use crate::sequencer::SendAgain;
+use crate::sequencer::{QueueRoom, SendAgain};
 use crate::shared_log::SharedLog;
 use crate::state::{Parts, Shared, State};
 use crate::system::{self, Heartbeat, QUEUE_CHANGES_MAX, System, SystemSequencer, SystemState};
@@ -57,7 +57,7 @@ pub struct Candidate {
     assignments: Assignments,
     changes: mpsc::Receiver<system::Command>,
     /// Transactions that are under way take some of it.
-    room: Arc<Semaphore>,
+    room: Arc<QueueRoom>,
     /// For how long it lets others lead first.
     stands_off: Duration,
 }

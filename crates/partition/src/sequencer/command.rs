@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use base::{PlantedBug, is_planted};
+use base::{PlantedBug, Turn, is_planted};
 use layout::system::Alarm;
 use model::{Key, LeaseId, Op, PutLease, PutOp, PutValue, Revision, Txn};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use crate::error::TxnFailure;
 use crate::outcome::{BranchOutcome, Unread};
@@ -27,7 +27,7 @@ pub(crate) enum Command {
 /// Where an answer goes, and the room in the queue that the command takes until then.
 pub(crate) struct Reply<T> {
     pub(crate) to: oneshot::Sender<Result<T, TxnFailure>>,
-    pub(crate) room: OwnedSemaphorePermit,
+    pub(crate) room: Turn,
     pub(crate) weight_bytes: usize,
     /// How many keys the ranges had that a transaction may delete, when it came: its request does not tell.
     pub(crate) doomed_keys: usize,
@@ -188,7 +188,7 @@ fn leases_of(txn: &Txn) -> Vec<LeaseId> {
 
 impl<T> Reply<T> {
     /// Of a command that weighs nothing, and has time.
-    pub(crate) fn new(to: oneshot::Sender<Result<T, TxnFailure>>, room: OwnedSemaphorePermit) -> Reply<T> {
+    pub(crate) fn new(to: oneshot::Sender<Result<T, TxnFailure>>, room: Turn) -> Reply<T> {
         Reply {
             to,
             room,

@@ -20,7 +20,7 @@ const SMALL_BATCH_PART: usize = 32;
 /// Transactions of less are small, as those of node leases and events.
 const MEDIUM_TXN_BYTES: usize = 2 << 10;
 /// And from here on they are large: more than a pod or a node.
-const LARGE_TXN_BYTES: usize = 64 << 10;
+pub(super) const LARGE_TXN_BYTES: usize = 64 << 10;
 
 /// Which batches wait behind one another. It goes by the mean size of the transactions. If it went by their sum, node leases that have piled up
 /// once would wait among the largest objects, and pile up again meanwhile.

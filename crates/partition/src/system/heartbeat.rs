@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Clock, Shutdown};
-use tokio::sync::Semaphore;
 
 use crate::leadership::LeaderLease;
-use crate::user_keys::is_anybody_in;
+use crate::sequencer::QueueRoom;
 
 /// The log counts as slow when so many heartbeats in a row were late: any disk has one now and then.
 const LATE_BEATS_MIN: u32 = 2;
@@ -21,7 +20,7 @@ pub(crate) struct Heartbeat {
     late_beats: u32,
     stopping: Shutdown,
     /// Transactions that are under way take some of it.
-    room: Arc<Semaphore>,
+    room: Arc<QueueRoom>,
 }
 
 impl Heartbeat {
@@ -29,7 +28,7 @@ impl Heartbeat {
         lease: LeaderLease,
         clock: Arc<dyn Clock>,
         stopping: Shutdown,
-        room: Arc<Semaphore>,
+        room: Arc<QueueRoom>,
     ) -> Heartbeat {
         let interval = lease.beat();
         Heartbeat { next: clock.now() + interval, clock, interval, late_beats: 0, stopping, room }
@@ -63,7 +62,7 @@ impl Heartbeat {
     /// Whatever else keeps it from giving the lead up does so only until the lease has run out.
     pub(super) async fn due(&self) {
         self.clock.sleep_until(self.next).await;
-        while self.stopping.has_begun() && !is_anybody_in(&self.room) {
+        while self.stopping.has_begun() && self.room.taken_bytes() == 0 {
             self.clock.sleep(self.interval).await;
         }
     }
@@ -75,14 +74,13 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::user_keys::room;
 
     const LEASE: LeaderLease = LeaderLease { length: Duration::from_secs(4) };
 
     #[test]
     fn a_record_is_due_when_none_was_written_for_a_while() {
         let clock = Arc::new(ManualClock::default());
-        let mut heartbeat = Heartbeat::new(LEASE, clock.clone(), Shutdown::new(), room());
+        let mut heartbeat = Heartbeat::new(LEASE, clock.clone(), Shutdown::new(), Arc::default());
         let is_due = |heartbeat: &Heartbeat| heartbeat.due().now_or_never().is_some();
         assert!(!is_due(&heartbeat));
         clock.advance(LEASE.beat());
@@ -94,7 +92,7 @@ mod tests {
     #[test]
     fn time_is_kept_for_a_heartbeat_unless_two_in_a_row_were_late() {
         let clock = Arc::new(ManualClock::default());
-        let mut heartbeat = Heartbeat::new(LEASE, clock.clone(), Shutdown::new(), room());
+        let mut heartbeat = Heartbeat::new(LEASE, clock.clone(), Shutdown::new(), Arc::default());
         let mut after = |took, is_durable, is_alone| {
             heartbeat.shown();
             clock.advance(took);
@@ -109,16 +107,17 @@ mod tests {
 
     #[test]
     fn who_stops_keeps_the_lead_for_transactions_alone() {
-        let (clock, stopping, room) = (Arc::new(ManualClock::default()), Shutdown::new(), room());
+        let (clock, stopping, room) =
+            (Arc::new(ManualClock::default()), Shutdown::new(), Arc::<QueueRoom>::default());
         let heartbeat = Heartbeat::new(LEASE, clock.clone(), stopping.clone(), room.clone());
         clock.advance(LEASE.length);
         stopping.begin();
-        let txn = room.try_acquire().unwrap();
+        let txn = room.take_least().now_or_never().unwrap();
         assert!(heartbeat.due().now_or_never().is_some());
         drop(txn);
         let mut due = std::pin::pin!(heartbeat.due());
         assert!(due.as_mut().now_or_never().is_none());
-        let _late = room.try_acquire().unwrap();
+        let _late = room.take_least().now_or_never().unwrap();
         clock.advance(LEASE.beat());
         assert!(due.now_or_never().is_some());
     }

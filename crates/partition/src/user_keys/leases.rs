@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use model::{Key, KeyRange, LeaseId};
 
-use super::{ROOM_BYTES_PER_PERMIT, UserKeys};
+use super::UserKeys;
 use crate::error::TxnFailure;
 use crate::sequencer::{Command, Detached, UNAVAILABLE};
 use crate::shared_log::STRANDED;
@@ -18,6 +18,8 @@ const DETACH_TRIES_MAX: usize = 120;
 const DETACH_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// How long a lease without keys waits for the batches that might still put one on it.
 const EARLIER_BATCHES_TIME_MAX: Duration = Duration::from_secs(6);
+/// What the command weighs beside the keys that it deletes.
+const COMMAND_BYTES: usize = 1 << 10;
 
 impl UserKeys {
     /// The keys that hang on `lease`, in order.
@@ -81,7 +83,7 @@ impl UserKeys {
                 Some(Err(reason)) => TxnFailure::Undetermined(reason),
                 None => {
                     let ask = |reply| Command::DeleteAttached(lease, count, reply);
-                    match self.ask(&commands, ROOM_BYTES_PER_PERMIT, ask).await {
+                    match self.ask(&commands, (COMMAND_BYTES, Duration::MAX), ask).await {
                         Err(TxnFailure::Elsewhere) if self.assignments.is_stranded(place) => {
                             TxnFailure::Unavailable(STRANDED.to_owned())
                         }

@@ -10,7 +10,9 @@ use crate::peer::packed::BODY_BYTES_MAX;
 pub(crate) const FORWARDED_MAX: usize = 8192;
 /// And the bytes of their requests together: more waits.
 const FORWARDED_BYTES_MAX: usize = 128 << 20;
-/// Of these, those of large requests on one connection: half of what the other end lets come before it has read it. HTTP/2 gives that
+/// A request is small up to here, as that of a node lease or an event. All others have half of both, so that these need not wait (ADR 0069).
+const SMALL_BODY_BYTES_MAX: usize = 2 << 10;
+/// The bytes of large requests on one connection: half of what the other end lets come before it has read it. HTTP/2 gives that
 /// out to whoever came first, so that with more, heartbeats and questions for revisions would wait until all have gone.
 const LARGE_BYTES_MAX: usize = 8 << 20;
 /// Calls on one connection that read many values. They wait for their turns at the other end, which small writes do not need.
@@ -20,7 +22,7 @@ const READING_MUCH_MAX: usize = 256;
 const RENEWING_MAX: usize = 1024;
 /// A call is overdue when it has less time left: a second before it is at the other end, so that it can be begun there (ADR 0067).
 const FORWARD_TIME_LEFT_MIN: Duration = Duration::from_secs(3);
-/// So much of small calls that are overdue waits among the others: next to nothing of what is sent while those keep coming, and enough
+/// So much of small calls that are overdue waits among the others, and as much of medium ones: next to nothing of what is sent while those keep coming, and enough
 /// to fill the room soon when they do not.
 const OVERDUE_BYTES_MAX: usize = 256 << 10;
 /// The bytes are counted in pieces of this size.
@@ -30,6 +32,8 @@ const BYTES_PER_PERMIT: usize = 1 << 10;
 pub(crate) struct Room {
     calls: Window,
     bytes: Window,
+    /// Half of the bytes, for calls that are not small. Each counts for its part of all bytes at least, so they have half of the calls too.
+    half: Window,
 }
 
 /// What one connection may take of the [`Room`]: half, so that a member that sleeps keeps nothing from going to the others.
@@ -40,14 +44,24 @@ pub(crate) struct Share {
     renewing: Window,
     /// Of [`OVERDUE_BYTES_MAX`].
     overdue_small: Window,
+    /// The same for those that are neither small nor large.
+    overdue_medium: Window,
     /// For one call that is large or reads much. It may wait for long where small ones have room.
     overdue_other: Window,
 }
 
 /// The room that one call takes, until it is dropped.
 pub(in crate::peer) enum Taken {
-    Call { _reading_much: Option<Turn>, _large: Option<Turn>, _of_share: [Turn; 2], _of_room: [Turn; 2] },
-    Renewals { _of_share: Turn },
+    Call {
+        _reading_much: Option<Turn>,
+        _large: Option<Turn>,
+        _of_halves: Option<[Turn; 2]>,
+        _of_share: [Turn; 2],
+        _of_room: [Turn; 2],
+    },
+    Renewals {
+        _of_share: Turn,
+    },
 }
 
 impl Room {
@@ -56,7 +70,8 @@ impl Room {
     }
 
     fn of(calls: usize, bytes: usize) -> Room {
-        Room { calls: Window::new(calls), bytes: Window::new(bytes / BYTES_PER_PERMIT) }
+        let pieces = bytes / BYTES_PER_PERMIT;
+        Room { calls: Window::new(calls), bytes: Window::new(pieces), half: Window::new(pieces / 2) }
     }
 
     /// By how many calls, and about how many bytes.
@@ -77,8 +92,11 @@ impl Room {
             taken = self.take(share, bytes, reads_much) => return taken,
             () = async { clock.sleep(left().saturating_sub(FORWARD_TIME_LEFT_MIN)).await } => {}
         }
-        let overdue =
-            if reads_much || bytes > BODY_BYTES_MAX { &share.overdue_other } else { &share.overdue_small };
+        let overdue = match bytes {
+            _ if reads_much || bytes > BODY_BYTES_MAX => &share.overdue_other,
+            ..=SMALL_BODY_BYTES_MAX => &share.overdue_small,
+            _ => &share.overdue_medium,
+        };
         let _among_the_others = overdue.take(pieces_of(bytes)).await;
         self.take(share, bytes, reads_much).await
     }
@@ -86,10 +104,15 @@ impl Room {
     /// Waits until there is room for a call with a body of so many bytes, on the connection with this share. Cancel-safe.
     pub(in crate::peer) async fn take(&self, share: &Share, bytes: usize, reads_much: bool) -> Taken {
         let pieces = pieces_of(bytes);
+        let of_half = pieces.max(FORWARDED_BYTES_MAX / FORWARDED_MAX / BYTES_PER_PERMIT);
         // The narrowest first: who waits there holds nothing that others need.
         Taken::Call {
             _reading_much: if reads_much { Some(share.reading_much.take(1).await) } else { None },
             _large: if bytes > BODY_BYTES_MAX { Some(share.large.take(pieces).await) } else { None },
+            _of_halves: match bytes > SMALL_BODY_BYTES_MAX {
+                true => Some([share.room.half.take(of_half).await, self.half.take(of_half).await]),
+                false => None,
+            },
             _of_share: [share.room.calls.take(1).await, share.room.bytes.take(pieces).await],
             _of_room: [self.calls.take(1).await, self.bytes.take(pieces).await],
         }
@@ -117,6 +140,7 @@ impl Default for Share {
             reading_much: Window::new(READING_MUCH_MAX),
             renewing: Window::new(RENEWING_MAX),
             overdue_small: Window::new(OVERDUE_BYTES_MAX / BYTES_PER_PERMIT),
+            overdue_medium: Window::new(OVERDUE_BYTES_MAX / BYTES_PER_PERMIT),
             overdue_other: Window::new(1),
         }
     }
@@ -178,6 +202,20 @@ mod tests {
         assert!(room.take(&share, 100, false).now_or_never().is_some());
     }
 
+    #[test]
+    fn small_calls_have_half_of_the_room_however_many_others_wait_for_however_many_members() {
+        for bytes in [SMALL_BODY_BYTES_MAX + 1, BODY_BYTES_MAX, 1 << 20] {
+            let (room, shares) = (Room::new(), [(); 20].map(|()| Share::default()));
+            let calls =
+                shares.iter().flat_map(|share| [share; 5000]).map(|share| room.take(share, bytes, false));
+            let mut calls = Vec::from_iter(calls.map(Box::pin));
+            let _sent = Vec::from_iter(calls.iter_mut().filter_map(FutureExt::now_or_never));
+            let small = [0, 1, 19].map(|member| fill(&room, &shares[member], SMALL_BODY_BYTES_MAX));
+            assert!(small[0].len() >= FORWARDED_MAX / 4, "{bytes}");
+            assert!(small.iter().flatten().count() >= FORWARDED_MAX / 2, "{bytes}");
+        }
+    }
+
     /// In which order calls are sent, each of a name, a size and the seconds that it has left, while those of this size that fill the
     /// room are answered one by one. A second passes before the last one comes.
     fn order_behind(filling_bytes: usize, calls: &[(char, usize, u64)]) -> String {
@@ -208,20 +246,21 @@ mod tests {
         let large = [('a', LARGE, 4), ('b', LARGE, 4), ('c', LARGE, 5), ('d', LARGE, 7)];
         assert_eq!(order_behind(LARGE, &large), "cadb");
         // Three of them fit into 256 KiB.
-        let small =
+        let medium =
             ['a', 'b', 'c', 'd', 'e'].map(|name| (name, BODY_BYTES_MAX, if name == 'e' { 7 } else { 4 }));
-        assert_eq!(order_behind(BODY_BYTES_MAX, &small), "abced");
+        assert_eq!(order_behind(BODY_BYTES_MAX, &medium), "abced");
     }
 
     #[test]
-    fn a_small_call_that_is_overdue_does_not_wait_for_a_large_one() {
+    fn a_small_call_that_is_overdue_does_not_wait_for_larger_ones() {
         let (room, share, clock) = (Room::new(), Share::default(), ManualClock::default());
-        let (_large, mut small) = (fill(&room, &share, 1 << 20), fill(&room, &share, 100));
+        let (_larger, mut small) =
+            ([1 << 20, BODY_BYTES_MAX].map(|bytes| fill(&room, &share, bytes)), fill(&room, &share, 100));
         let overdue = |bytes| Box::pin(room.take_by_age(&share, (bytes, false), (&clock, || Duration::ZERO)));
-        let mut calls = [1 << 20, 100].map(overdue);
+        let mut calls = [1 << 20, 63 << 10, 63 << 10, 63 << 10, 63 << 10, 100].map(overdue);
         assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
         small.pop();
-        assert_eq!(calls.each_mut().map(|call| call.now_or_never().is_some()), [false, true]);
+        assert_eq!(calls.iter_mut().position(|call| call.now_or_never().is_some()), Some(5));
     }
 
     #[test]
