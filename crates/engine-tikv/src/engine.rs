@@ -151,7 +151,12 @@ impl Engine for TikvEngine {
         }
     }
 
-    async fn get_in_turn(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+    async fn get_in_turn(
+        &self,
+        keys: &[Bytes],
+        bytes: usize,
+        overdue_at: Duration,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.check_open()?;
         // Before its turn, which it would keep from others.
         self.shared.await_regions_of(keys).await?;
@@ -160,7 +165,7 @@ impl Engine for TikvEngine {
         let read = get_unchanging(shared.clone(), keys.to_vec(), lane);
         self.shared
             .readers
-            .carry_out(async move { shared.turns.run(&*shared.config.clock, size, read).await })
+            .carry_out(async move { shared.turns.run((&*shared.config.clock, overdue_at), size, read).await })
             .await
     }
 

@@ -1,7 +1,9 @@
-//! Turns for the values that clients read (ADR 0046 and 0063).
+//! Turns for the values that clients read (ADR 0046, 0063 and 0070).
 //!
 //! What is asked for at the same time shares the network and the stores, and all of it is late together. It would then be asked for again,
 //! and leave neither room nor time for commits.
+
+use std::time::Duration;
 
 use base::{Clock, Window};
 
@@ -27,10 +29,11 @@ impl ReadTurns {
         }
     }
 
-    /// Begins the `read` of so many keys and bytes in its turn. Cancel-safe. Others wait for a call that is not polled.
+    /// Begins the `read` of so many keys and bytes in its turn, which goes by [whether it is overdue](Window::take_by_age). Cancel-safe.
+    /// Others wait for a call that is not polled.
     pub(crate) async fn run<T>(
         &self,
-        clock: &dyn Clock,
+        (clock, overdue_at): (&dyn Clock, Duration),
         (keys, bytes): (usize, usize),
         read: impl Future<Output = T>,
     ) -> T {
@@ -41,7 +44,7 @@ impl ReadTurns {
         } else {
             (&self.long, bytes)
         };
-        let turn = window.take(size).await;
+        let turn = window.take_by_age(size, clock, overdue_at).await;
         // By then it most likely waits for a region, and takes nothing from those that read elsewhere.
         turn.run(read, clock.sleep(READ_TURN_TIME_MAX)).await
     }
@@ -64,11 +67,11 @@ mod tests {
     #[test]
     fn a_page_waits_for_those_before_it_and_short_reads_pass() {
         let (turns, clock) = (ReadTurns::new(), ManualClock::default());
-        let is_read = |size| turns.run(&clock, size, ready(())).now_or_never().is_some();
+        let is_read = |size| turns.run((&clock, Duration::MAX), size, ready(())).now_or_never().is_some();
         let mut under_way = Vec::new();
         for _ in 0..3 {
             assert!(is_read(PAGE));
-            let mut read = Box::pin(turns.run(&clock, PAGE, pending::<()>()));
+            let mut read = Box::pin(turns.run((&clock, Duration::MAX), PAGE, pending::<()>()));
             assert!((&mut read).now_or_never().is_none());
             under_way.push(read);
         }
@@ -85,9 +88,10 @@ mod tests {
             begun.set(begun.get() + 1);
             pending::<()>().await;
         };
-        let mut reads = Vec::from_iter((0..1000).map(|_| Box::pin(turns.run(&clock, size, read()))));
+        let mut reads =
+            Vec::from_iter((0..1000).map(|_| Box::pin(turns.run((&clock, Duration::MAX), size, read()))));
         assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
-        (begun.get(), turns.run(&clock, other, ready(())).now_or_never().is_some())
+        (begun.get(), turns.run((&clock, Duration::MAX), other, ready(())).now_or_never().is_some())
     }
 
     #[test]
@@ -101,8 +105,8 @@ mod tests {
     #[test]
     fn a_read_that_hangs_goes_on_without_its_turn() {
         let (turns, clock, (region, answer)) = (ReadTurns::new(), ManualClock::default(), oneshot::channel());
-        let mut hangs = pin!(turns.run(&clock, (500, LONG_READS_BYTES_MAX), answer));
-        let mut next = pin!(turns.run(&clock, PAGE, ready(())));
+        let mut hangs = pin!(turns.run((&clock, Duration::MAX), (500, LONG_READS_BYTES_MAX), answer));
+        let mut next = pin!(turns.run((&clock, Duration::MAX), PAGE, ready(())));
         assert_eq!(((&mut hangs).now_or_never(), (&mut next).now_or_never()), (None, None));
         clock.advance(READ_TURN_TIME_MAX);
         assert_eq!(((&mut hangs).now_or_never(), next.now_or_never()), (None, Some(())));

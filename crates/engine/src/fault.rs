@@ -52,6 +52,7 @@ struct Shared {
     is_clock_silent: AtomicBool,
     prepared: Mutex<Option<Bytes>>,
     bytes_in_turn: AtomicUsize,
+    overdue_at: Mutex<Option<Duration>>,
     snapshot_keys: AtomicUsize,
     /// Where no commit gets through, and whether that is known yet.
     down: Mutex<(UnavailableSpans, bool)>,
@@ -84,6 +85,7 @@ impl FaultEngine {
             is_clock_silent: AtomicBool::new(false),
             prepared: Mutex::default(),
             bytes_in_turn: AtomicUsize::new(0),
+            overdue_at: Mutex::default(),
             snapshot_keys: AtomicUsize::new(0),
             down: Mutex::default(),
         };
@@ -132,6 +134,11 @@ impl FaultEngine {
     /// The bytes that [`Engine::get_in_turn`] was told of since the last call of this.
     pub fn take_bytes_in_turn(&self) -> usize {
         self.shared.bytes_in_turn.swap(0, Ordering::Relaxed)
+    }
+
+    /// When the last such read was to be overdue, if there was one since the last call of this.
+    pub fn take_overdue_at(&self) -> Option<Duration> {
+        self.shared.overdue_at.lock().take()
     }
 
     /// For how many keys [`Snapshot::get_many`] was asked since the last call.
@@ -275,8 +282,14 @@ impl Engine for FaultEngine {
         Ok(Box::new(FaultSnapshot { inner, shared: Arc::clone(&self.shared) }))
     }
 
-    async fn get_in_turn(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+    async fn get_in_turn(
+        &self,
+        keys: &[Bytes],
+        bytes: usize,
+        overdue_at: Duration,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
         self.shared.bytes_in_turn.fetch_add(bytes, Ordering::Relaxed);
+        *self.shared.overdue_at.lock() = Some(overdue_at);
         self.get_many(keys).await
     }
 

@@ -54,9 +54,14 @@ pub trait Engine: Send + Sync + 'static {
 
     /// As [`Engine::get_many`], for what no write waits for and any number of clients may want at once: gets and lists. The records have about so
     /// many `bytes`. An engine may have such reads wait for one another, so that they leave room for all else; but for none whose caller
-    /// does not poll it.
-    async fn get_in_turn(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
-        let _ = bytes;
+    /// does not poll it. From `overdue_at` on, by the process's clock, it then lets those go first that are not overdue.
+    async fn get_in_turn(
+        &self,
+        keys: &[Bytes],
+        bytes: usize,
+        overdue_at: Duration,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let _ = (bytes, overdue_at);
         self.get_many(keys).await
     }
 

@@ -8,6 +8,7 @@ mod turns;
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use layout::KeySpace;
@@ -53,9 +54,9 @@ impl Listed<'_> {
         value_bytes(self.op, &self.found)
     }
 
-    /// Reads the answer.
-    pub async fn load(self) -> Result<RangeOutcome, ReadFailure> {
-        self.load_as(ReadClass::InTurn).await
+    /// Reads the answer. From `overdue_at` on, by the store's clock, it may wait at the engine for all that are not overdue.
+    pub async fn load(self, overdue_at: Duration) -> Result<RangeOutcome, ReadFailure> {
+        self.load_as(ReadClass::InTurn { overdue_at }).await
     }
 
     pub(crate) async fn load_as(self, class: ReadClass) -> Result<RangeOutcome, ReadFailure> {
@@ -113,7 +114,7 @@ impl View {
 
     /// Answers `op`, whose own revision is not looked at.
     pub async fn range(&self, op: &RangeOp) -> Result<RangeOutcome, ReadFailure> {
-        self.list(op).await?.load().await
+        self.list(op).await?.load_as(ReadClass::PATIENT).await
     }
 
     /// As [`View::range`], for who wants to know how large the answer is before it is in memory.
@@ -208,7 +209,7 @@ impl View {
 
     /// The second half: the encoded `KeyValue`s of what this view has found.
     pub async fn load_chunk(&self, ChunkKeys(found): ChunkKeys) -> Result<Vec<Bytes>, ReadFailure> {
-        self.shared.values.load(found, self.revision, ReadClass::InTurn).await
+        self.shared.values.load(found, self.revision, ReadClass::PATIENT).await
     }
 
     /// The first keys in `range` with all that is known of them but their values, at most `keys_max`, and what is left of

@@ -2,6 +2,7 @@ mod cache;
 mod replaced;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{GivingWay, PlantedBug, is_planted};
 use bytes::Bytes;
@@ -46,7 +47,12 @@ pub(crate) enum ReadClass {
     /// See [`Engine::get_impatiently`].
     Impatient,
     /// See [`Engine::get_in_turn`].
-    InTurn,
+    InTurn { overdue_at: Duration },
+}
+
+impl ReadClass {
+    /// In its turn, however long that takes.
+    pub(crate) const PATIENT: ReadClass = ReadClass::InTurn { overdue_at: Duration::MAX };
 }
 
 /// A version whose value has to be read, and its place among all that were found.
@@ -178,7 +184,7 @@ impl Values {
         match class {
             ReadClass::Normal => self.engine.get_many(&keys).await,
             ReadClass::Impatient => self.engine.get_impatiently(&keys).await,
-            ReadClass::InTurn => self.engine.get_in_turn(&keys, bytes).await,
+            ReadClass::InTurn { overdue_at } => self.engine.get_in_turn(&keys, bytes, overdue_at).await,
         }
     }
 

@@ -9,6 +9,7 @@ mod pieces;
 mod request_body;
 mod response_body;
 mod services;
+pub(crate) mod timeout;
 
 use std::future::ready;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! One region does not answer, and the others do (ADR 0054).
 
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Batch, BatchClass, CommitError, Direction, Engine, KeySpan, ReadError, Write, successor};
@@ -182,7 +183,7 @@ async fn reads_that_try_for_long_find_them_and_then_wait_for_them_without_asking
     engine.shared().transactions.unavailable().wait_for(|spans| spans.contains(&down[0])).await;
 
     let refused = Err(ReadError::Unavailable(UNAVAILABLE.to_owned()));
-    let large = |keys| engine.get_in_turn(keys, LONG_READS_BYTES_MAX);
+    let large = |keys| engine.get_in_turn(keys, LONG_READS_BYTES_MAX, Duration::MAX);
     let (small_one, large_one, probed) =
         tokio::join!(engine.get_many(&down), large(&down), engine.probe(&down));
     assert_eq!((&small_one, &large_one), (&refused, &refused));

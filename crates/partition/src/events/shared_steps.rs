@@ -141,7 +141,7 @@ impl Shared {
         from: Revision,
         deadline: Duration,
     ) -> Result<Vec<Arc<Event>>, ReadFailure> {
-        let read = |changes| self.events_apart(changes, from, ReadClass::InTurn);
+        let read = |changes| self.events_apart(changes, from, ReadClass::PATIENT);
         match self.read_lately(|lately| lately.events.clone()) {
             Some(shared) => shared.of(changes, (self.clock.as_ref(), deadline), read).await,
             None => read(changes).await,

@@ -40,7 +40,7 @@ impl CarriedOut<'_> {
             Some(ops) => Ok(BranchOutcome { succeeded: branch.succeeded, ops }),
             None => {
                 // A write must not run out of time behind readers: its client could not tell that it has happened.
-                let class = if changed { ReadClass::Normal } else { ReadClass::InTurn };
+                let class = if changed { ReadClass::Normal } else { ReadClass::PATIENT };
                 Loading { keys: self.keys, is_pinned: self.pin.is_some(), class, bytes: 0 }
                     .branch(branch)
                     .await

@@ -22,14 +22,12 @@ use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use super::message::{answer_in_pieces, gathered, message_of, whole_answer};
 use super::paths::{DELETE_RANGE, PUT, TXN};
 use super::services::Answering;
+use super::timeout::overdue_at;
 use crate::backend::Backend;
 use crate::clients::AnswerRoom;
 use crate::rpc::kv::{KvService, RangeAnswer};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
-
-/// A method of the service. None of them looks at a call's metadata, or answers with any.
-type Method<Q, A> = fn(&KvService, tonic::Request<Q>) -> BoxFuture<'_, Result<A, Status>>;
 
 /// The KV service.
 pub(super) struct DirectKv {
@@ -56,7 +54,8 @@ impl DirectKv {
         match request.uri().path() {
             TXN if is_plain => self.answer(TXN, request, |kv, request| kv.txn(request)),
             RANGE if is_plain => {
-                self.answer(RANGE, request, |kv, request| Box::pin(kv.answer_range(request)))
+                let overdue_at = overdue_at(request.headers(), self.kv.0.clock.as_ref());
+                self.answer(RANGE, request, move |kv, request| Box::pin(kv.answer_range(request, overdue_at)))
             }
             PUT if is_plain => self.answer(PUT, request, |kv, request| kv.put(request)),
             DELETE_RANGE if is_plain => {
@@ -66,8 +65,10 @@ impl DirectKv {
         }
     }
 
-    fn answer<Q, A>(&self, path: &'static str, request: Request<Body>, method: Method<Q, A>) -> Answering<'_>
+    /// By a `method` of the service. None of them looks at a call's metadata, or answers with any.
+    fn answer<M, Q, A>(&self, path: &'static str, request: Request<Body>, method: M) -> Answering<'_>
     where
+        M: FnOnce(&KvService, tonic::Request<Q>) -> BoxFuture<'_, Result<A, Status>> + Send + 'static,
         Q: Message + Default + 'static,
         A: Answer + 'static,
     {

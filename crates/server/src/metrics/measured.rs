@@ -196,9 +196,19 @@ impl Engine for MeasuredEngine {
         timed((metrics, clock.as_ref()), &metrics.get_many_secs, engine.get_impatiently(keys)).await
     }
 
-    async fn get_in_turn(&self, keys: &[Bytes], bytes: usize) -> Result<Vec<Option<Bytes>>, ReadError> {
+    async fn get_in_turn(
+        &self,
+        keys: &[Bytes],
+        bytes: usize,
+        overdue_at: Duration,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
         let MeasuredEngine { engine, metrics, clock } = self;
-        timed((metrics, clock.as_ref()), &metrics.get_in_turn_secs, engine.get_in_turn(keys, bytes)).await
+        timed(
+            (metrics, clock.as_ref()),
+            &metrics.get_in_turn_secs,
+            engine.get_in_turn(keys, bytes, overdue_at),
+        )
+        .await
     }
 
     async fn commit(&self, batch: Batch) -> Result<(), CommitError> {
@@ -311,7 +321,10 @@ mod tests {
         let inner = Arc::new(FaultEngine::new(Arc::new(MemoryEngine::new())));
         let engine = MeasuredEngine { engine: inner.clone(), metrics, clock };
         assert_eq!(
-            (engine.get_in_turn(&["slot".into()], 10).await.unwrap(), inner.take_bytes_in_turn()),
+            (
+                engine.get_in_turn(&["slot".into()], 10, Duration::MAX).await.unwrap(),
+                inner.take_bytes_in_turn()
+            ),
             (vec![None], 10)
         );
         inner.take_down([KeySpan { start: "x".into(), end: None }]);

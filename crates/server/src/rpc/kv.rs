@@ -47,8 +47,12 @@ pub(crate) enum RangeAnswer {
 }
 
 impl KvService {
-    /// Reads a range, or begins to where that is long.
-    pub(crate) async fn answer_range(&self, request: Request<RangeRequest>) -> Result<RangeAnswer, Status> {
+    /// Reads a range, or begins to where that is long. One that is not lets others go first at the engine from `overdue_at` on.
+    pub(crate) async fn answer_range(
+        &self,
+        request: Request<RangeRequest>,
+        overdue_at: Duration,
+    ) -> Result<RangeAnswer, Status> {
         let (_, extensions, request) = request.into_parts();
         let access = self.0.access(&extensions);
         let serializable = request.serializable;
@@ -67,7 +71,7 @@ impl KvService {
             backend.access(&extensions).read(&op.range)?;
         }
         backend.metrics.mvcc.ranges.inc();
-        match read(backend, &op, serializable, Turns::of(&extensions)).await? {
+        match read(backend, &op, (serializable, overdue_at), Turns::of(&extensions)).await? {
             Read::Whole { newest, outcome, room } => {
                 sendable(to_proto::range(backend.identity().header(newest), outcome), room)
                     .map(RangeAnswer::Whole)
@@ -164,13 +168,13 @@ enum Read {
 async fn read(
     backend: &Arc<Backend>,
     op: &RangeOp,
-    serializable: bool,
+    (serializable, overdue_at): (bool, Duration),
     turns: Option<&Turns>,
 ) -> Result<Read, Status> {
     let mut tries = 0;
     loop {
         tries += 1;
-        match read_once(backend, op, serializable, turns).await {
+        match read_once(backend, op, (serializable, overdue_at), turns).await {
             Err(ReadFailure::Compacted(_)) if op.revision == ReadRevision::Latest => {
                 may_read_again(tries).map_err(failure::read)?
             }
@@ -202,7 +206,7 @@ pub(super) fn newest_is_compacted() -> ReadFailure {
 async fn read_once(
     backend: &Arc<Backend>,
     op: &RangeOp,
-    serializable: bool,
+    (serializable, overdue_at): (bool, Duration),
     turns: Option<&Turns>,
 ) -> Result<Option<Read>, ReadFailure> {
     let view = backend.view(op.revision, serializable).instrument(base::step("confirm")).await?;
@@ -224,7 +228,7 @@ async fn read_once(
                 () = backend.clock.sleep(ROOM_TIME_MAX) => return Ok(None),
             }
         }
-        Ok(Some(Read::Whole { newest: view.newest(), outcome: listed.load().await?, room }))
+        Ok(Some(Read::Whole { newest: view.newest(), outcome: listed.load(overdue_at).await?, room }))
     };
     read.instrument(base::step("read")).await
 }
@@ -243,7 +247,7 @@ fn is_page(op: &RangeOp) -> bool {
 impl Kv for KvService {
     /// The generated server can only send what is there as a whole. Calls that are in order do not come this way.
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        match self.answer_range(request).await? {
+        match self.answer_range(request, Duration::MAX).await? {
             RangeAnswer::Whole(answer) => Ok(answer),
             RangeAnswer::InPieces(pieces) => {
                 let framed = Bytes::from(pieces.try_collect::<Vec<_>>().await?.concat());

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Clock;
 use engine::MemoryEngine;
 use engine::fault::{CommitFault, FaultEngine, ReadFault};
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -319,4 +320,19 @@ async fn a_stream_ends_when_nobody_can_say_what_now_is_so_that_its_client_goes_e
     };
     let _ = tokio::join!(server.try_put(put_of("a", "1")), ends);
     server.stop().await;
+}
+
+#[tokio::test]
+async fn a_read_is_overdue_at_the_engine_after_two_thirds_of_the_time_that_its_client_gives_it() {
+    let (server, engine) = faulty().await;
+    server.put("a", "x").await;
+    server.put("b", "x").await;
+    // Nothing is in its cache.
+    let server = server.restart().await;
+    let mut limited = tonic::Request::new(range_of("a", ""));
+    limited.set_timeout(Duration::from_secs(300));
+    server.kv().range(limited).await.unwrap();
+    assert_eq!(engine.take_overdue_at(), Some(server.clock.now() + Duration::from_secs(200)));
+    server.range(range_of("b", "")).await.unwrap();
+    assert_eq!(engine.take_overdue_at(), Some(Duration::MAX));
 }

@@ -23,6 +23,7 @@ use crate::clients::{Caller, Turns};
 use crate::error::EtcdError;
 use crate::grpc::message::{message_of, whole_answer};
 use crate::grpc::paths::{COMPACT, KEEP_ALIVE, MOVE, REVOKE, is_keyed, may_bring_much};
+use crate::grpc::timeout::time_limit;
 use crate::peer::{Connection, Peers, answers, caller, packed, time_left};
 use crate::trace;
 
@@ -258,46 +259,9 @@ pub(super) fn without_connection(mut response: Response<Body>) -> Response<Body>
     response
 }
 
-/// The time that a client gives a call, of gRPC's header for it.
-fn time_limit(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    // At most eight digits, by gRPC's own rule.
-    let number = number.parse::<u32>().ok().filter(|_| number.len() <= 8)?;
-    match unit {
-        "H" => Some(Duration::from_secs(u64::from(number) * 3600)),
-        "M" => Some(Duration::from_secs(u64::from(number) * 60)),
-        "S" => Some(Duration::from_secs(u64::from(number))),
-        "m" => Some(Duration::from_millis(u64::from(number))),
-        "u" => Some(Duration::from_micros(u64::from(number))),
-        "n" => Some(Duration::from_nanos(u64::from(number))),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_time_that_a_client_gives_is_read_as_grpc_writes_it() {
-        let read = |text: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("grpc-timeout", text.parse().unwrap());
-            time_limit(&headers)
-        };
-        assert_eq!(read("2S"), Some(Duration::from_secs(2)));
-        assert_eq!(read("1500m"), Some(Duration::from_millis(1500)));
-        assert_eq!(read("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
-        assert_eq!(
-            (read("7M"), read("3u"), read("4n")),
-            (Some(Duration::from_secs(420)), Some(Duration::from_micros(3)), Some(Duration::from_nanos(4)),)
-        );
-        for wrong in ["", "S", "1", "-1S", "123456789S", "1x"] {
-            assert_eq!(read(wrong), None, "{wrong:?}");
-        }
-        assert_eq!(time_limit(&HeaderMap::new()), None);
-    }
 
     #[test]
     fn what_a_client_says_beyond_its_call_stays_here() {

@@ -76,7 +76,7 @@ impl Filled {
     async fn ask(&self, request: RangeRequest) -> Result<Option<Pieces>, Status> {
         let mut request = Request::new(request);
         request.extensions_mut().insert(Arc::<Turns>::default());
-        Ok(match KvService(self.backend.clone()).answer_range(request).await? {
+        Ok(match KvService(self.backend.clone()).answer_range(request, Duration::MAX).await? {
             RangeAnswer::InPieces(pieces) => Some(pieces),
             RangeAnswer::Whole(_) => None,
         })

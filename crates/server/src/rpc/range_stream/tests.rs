@@ -256,7 +256,9 @@ async fn lists_and_streams_that_wait_for_a_region_that_is_down_leave_turns_for_o
         let [key, range_end] = [first, first + 2].map(|number| key(number).as_slice().to_vec().into());
         let message = RangeRequest { key, range_end, count_only, ..RangeRequest::default() };
         let request = Request::from_parts(MetadataMap::new(), extensions.clone(), message);
-        async { KvService(backend.clone()).answer_range(request).await.map(drop) }.into_stream().boxed()
+        async { KvService(backend.clone()).answer_range(request, Duration::MAX).await.map(drop) }
+            .into_stream()
+            .boxed()
     };
     let stream = |range: &KeyRange| {
         pieces(backend.clone(), extensions.clone(), RangeOp::of(range.clone()), false).map_ok(drop).boxed()
@@ -323,7 +325,8 @@ async fn a_read_whose_permission_is_withdrawn_while_it_waits_for_its_turn_is_ref
 
     let page = RangeRequest { key: "a".into(), range_end: "z".into(), limit: 1, ..RangeRequest::default() };
     let service = KvService(backend.clone());
-    let range = service.answer_range(Request::from_parts(MetadataMap::new(), extensions.clone(), page));
+    let range = service
+        .answer_range(Request::from_parts(MetadataMap::new(), extensions.clone(), page), Duration::MAX);
     let maintenance = MaintenanceService(backend.clone());
     let hash = maintenance.hash(Request::from_parts(MetadataMap::new(), extensions.clone(), HashRequest {}));
     let of_keys = Request::from_parts(MetadataMap::new(), extensions.clone(), HashKvRequest::default());
