@@ -8,7 +8,7 @@ use http::HeaderMap;
 /// A read is overdue when no more than this part of its time is left, as a write is with 2 s of 7 (ADR 0070).
 const OVERDUE_TIME_PART: u32 = 3;
 
-/// From when on a read that comes now with these headers is overdue; never where its client gives it any time.
+/// From when on a read that comes now with these headers is overdue: [`Duration::MAX`] where it has no deadline.
 pub(super) fn overdue_at(headers: &HeaderMap, clock: &dyn Clock) -> Duration {
     time_limit(headers).map_or(Duration::MAX, |limit| clock.now() + limit - limit / OVERDUE_TIME_PART)
 }
