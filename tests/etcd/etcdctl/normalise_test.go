@@ -3,8 +3,7 @@ package etcdctl
 import (
 	"regexp"
 	"strings"
-
-	"github.com/orlop/orlop/tests/harness"
+	"testing"
 )
 
 type replacement struct {
@@ -23,16 +22,16 @@ var replacements = []replacement{
 	{regexp.MustCompile(`(?m)^"DBSizeQuota" : \d+$`), `"DBSizeQuota" : *`},
 	// Orlop's hash is another than etcd's.
 	{regexp.MustCompile(`"hash":\d+`), `"hash":*`},
+	// Members, leases, and the keys that locks and elections make of leases. Leading zeros are left out,
+	// and a hash, which has ten digits at most, is none of them.
+	{regexp.MustCompile(`\b[0-9a-f]{11,16}\b`), "ID"},
 	{regexp.MustCompile(`(?m)^ENDPOINT, \d+, `), "ENDPOINT, *, "},
-	// Members, leases, and the keys that locks and elections make of leases (without leading zeros).
-	{regexp.MustCompile(`\b[0-9a-f]{14,16}\b`), "ID"},
-	{regexp.MustCompile(`\b[1-9]\d{17,18}\b`), "ID"},
 	{regexp.MustCompile(`\b3\.7\.\d+\b`), "3.7.x"},
 	{regexp.MustCompile(`remaining\(\d+s\)`), "remaining(N)"},
 	{regexp.MustCompile(`took( =)? \S+`), "took N"},
 	{regexp.MustCompile(`\b\d+(\.\d+)? [kMG]?B\b`), "SIZE"},
 	{regexp.MustCompile(`\b\d+%`), "N%"},
-	{regexp.MustCompile(`\b\d+(\.\d+)?(µs|ms)\b`), "N ms"},
+	{regexp.MustCompile(`\b(\d+(\.\d+)?(µs|ms)|\d+\.\d+s)\b`), "N ms"},
 }
 
 // Columns are as wide as what was in them.
@@ -44,8 +43,8 @@ var raftNumbers = []replacement{
 	{regexp.MustCompile(`│ \d+ │ \d+ │ \d+ │`), "│ N │ N │ N │"},
 }
 
-func normalise(store *harness.Store, command, text string) string {
-	text = strings.ReplaceAll(text, store.Addr(), "ENDPOINT")
+func normalise(endpoint, command, text string) string {
+	text = strings.ReplaceAll(text, endpoint, "ENDPOINT")
 	for _, r := range replacements {
 		text = r.pattern.ReplaceAllString(text, r.with)
 	}
@@ -58,4 +57,21 @@ func normalise(store *harness.Store, command, text string) string {
 		}
 	}
 	return text
+}
+
+// Chance deals each of these once in some thousand runs.
+func TestWhatIsDrawnOrTimedIsHiddenHoweverItFalls(t *testing.T) {
+	for _, c := range []struct{ what, text, want string }{
+		{"a member without letters", "host:1, 8211940378552107, 3.7.5\n", "ENDPOINT, ID, 3.7.x\n"},
+		{"a member with leading zeros", "host:1, 9e05c52164694, 3.7.5\n", "ENDPOINT, ID, 3.7.x\n"},
+		{"a lock of a lease with leading zeros", "mutex/a3c1e0b7704\n", "mutex/ID\n"},
+		{"the largest hash", "host:1, 4294967295, 3\n", "ENDPOINT, *, 3\n"},
+		{"a short hash", "host:1, 7, 3\n", "ENDPOINT, *, 3\n"},
+		{"a slow answer", "│ host:1 │ true │ 1.002738s │\n", "│ ENDPOINT │ true │ N ms │\n"},
+		{"a time to live, which counts", "granted with TTL(1000s)\n", "granted with TTL(1000s)\n"},
+	} {
+		if got := normalise("host:1", "", c.text); got != c.want {
+			t.Errorf("%s: %q, not %q", c.what, got, c.want)
+		}
+	}
 }

@@ -94,7 +94,7 @@ func (p *process) lines(n int) string {
 }
 
 func (p *process) output() string {
-	return normalise(p.store, "", p.stdout.String())
+	return normalise(p.store.Addr(), "", p.stdout.String())
 }
 
 // interrupt ends the process as Ctrl-C does and waits for it.

@@ -100,8 +100,8 @@ func (s *session) run(t *testing.T, c command) output {
 	}
 	return output{
 		ExitCode: result.ExitCode,
-		Stdout:   normalise(s.store, c.text, result.Stdout),
-		Stderr:   normalise(s.store, c.text, result.Stderr),
+		Stdout:   normalise(s.store.Addr(), c.text, result.Stdout),
+		Stderr:   normalise(s.store.Addr(), c.text, result.Stderr),
 	}
 }
 
