@@ -62,7 +62,8 @@ impl Sockets {
         let listening = |(url, socket, serves): &(ListenUrl, Arc<Socket>, Serves)| {
             let tls = if *serves == Serves::Peers { peers } else { clients };
             assert!(tls.is_some() || !url.is_tls, "a configuration with https has a certificate");
-            let tls = tls.filter(|_| url.is_tls).cloned();
+            let own = if *serves == Serves::Observation { TlsAcceptor::apart } else { TlsAcceptor::clone };
+            let tls = tls.filter(|_| url.is_tls).map(own);
             let listener = server::Listener { socket: socket.clone(), tls, serves: *serves };
             Listening { url: *url, listener }
         };

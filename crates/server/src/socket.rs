@@ -7,10 +7,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::server::Acceptor;
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 
 /// Connections that wait for the server; further ones are closed. Clients of gRPC keep one or a few.
 const KEPT_MAX: usize = 1024;
+/// Connections that are not accepted yet: as many as the system allows (`net.core.somaxconn`), as Go's servers have. Who finds no
+/// place tries again after a second. tokio asks for 128, and one kube-apiserver opens about as many at once.
+const BACKLOG: i32 = i32::MAX;
 /// What every connection of HTTP/2 in the clear begins with (RFC 9113, section 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI ";
 /// The largest first message of TLS that is looked into: one with large keys takes some KiB.
@@ -32,7 +36,9 @@ pub struct Socket {
 impl Socket {
     /// Listens on an address. Who connects from now on waits.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Socket> {
-        Ok(Socket { listener: TcpListener::bind(address).await?, kept: Mutex::default() })
+        let listener = TcpListener::bind(address).await?;
+        SockRef::from(&listener).listen(BACKLOG)?;
+        Ok(Socket { listener, kept: Mutex::default() })
     }
 
     /// Where it listens, with the port that it really has.
@@ -138,6 +144,18 @@ mod tests {
         let mut sent = vec![0; preface.len()];
         first.read_exact(&mut sent).await.unwrap();
         assert_eq!(sent, preface);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn hundreds_connect_while_nobody_accepts() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let socket = Socket::bind("127.0.0.1:0").await.unwrap();
+        let mut clients = Vec::new();
+        for _ in 0..allowed.trim().parse::<usize>().unwrap().min(200) {
+            let connecting = TcpStream::connect(socket.local_addr().unwrap());
+            clients.push(tokio::time::timeout(Duration::from_secs(60), connecting).await.unwrap().unwrap());
+        }
     }
 
     /// The first message of a TLS client that offers these protocols.

@@ -83,7 +83,7 @@ impl ConnectionTurns {
         }
     }
 
-    /// Does all that a client's connection does, from its handshake on. It has to stay in the task that polls it first.
+    /// Does all that a client's connection does. It has to stay in the task that polls it first.
     pub(crate) async fn run_connection(&self, clock: Arc<dyn Clock>, connection: impl Future<Output = ()>) {
         let woken = Arc::new(Woken::new(poll_fn(|task| Poll::Ready(task.waker().clone())).await, clock));
         let (waker, mut connection) = (Waker::from(woken.clone()), pin!(connection));

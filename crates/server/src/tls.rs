@@ -14,6 +14,7 @@ mod files;
 mod name;
 mod pending;
 mod settings;
+mod threads;
 mod trusted;
 mod verifier;
 

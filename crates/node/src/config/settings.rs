@@ -715,7 +715,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         default: "0",
         family: Family::Own,
         summary: "Threads that serve requests (0: one for each core)",
-        detail: "Up to 1024. The embedded engine has two more of its own. Fewer threads take less CPU for the same work, and can \
+        detail: "Up to 1024. The embedded engine has two more of its own, and TLS half as many for handshakes. Fewer threads take less CPU for the same work, and can \
                  do less at most ([measured](performance.md#threads)): name a number where the cores are shared with others, \
                  as in a pod without a limit on its CPU.",
         set: |config, value| {

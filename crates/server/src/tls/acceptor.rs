@@ -7,8 +7,10 @@ use std::time::Duration;
 use base::{Clock, Supervisor};
 use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
+use rustls::server::Acceptor;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, info, warn};
 
@@ -16,11 +18,12 @@ use super::config::server_config;
 use super::failures::Failures;
 use super::files::TlsError;
 use super::name::ClientName;
-use super::pending::Pending;
+use super::pending::{Pending, Place};
 use super::settings::TlsSettings;
+use super::threads::Threads;
 use crate::files::{Followed, Seen, blocking, follow, look};
 
-/// How long a handshake may take; etcd has the same.
+/// How long a handshake may take until its hello is answered, and again from then on; etcd has that for both.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Makes TLS connections of connections, with the certificates that the files hold now. Cheap to clone; clones share
@@ -28,7 +31,10 @@ const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct TlsAcceptor {
     current: Arc<Current>,
-    pending: Pending,
+    unanswered: Pending,
+    /// Apart, or a crowd would push out each one that has been paid for before it is through.
+    answered: Pending,
+    threads: Arc<Threads>,
     failures: Arc<Failures>,
     clock: Arc<dyn Clock>,
 }
@@ -51,8 +57,8 @@ pub struct Accepted<S> {
 /// Why there is no connection. The stream is closed.
 #[derive(Debug, Error)]
 pub enum HandshakeError {
-    /// The client did not finish in time.
-    #[error("the TLS handshake took longer than {HANDSHAKE_TIME_MAX:?}")]
+    /// The client, or its turn, did not come in time.
+    #[error("a half of the TLS handshake took longer than {HANDSHAKE_TIME_MAX:?}")]
     Late,
     /// Too many handshakes were under way, and this was the oldest of the address that had most.
     #[error("too many TLS handshakes were under way, and this one had waited longest")]
@@ -104,32 +110,69 @@ impl TlsAcceptor {
         .await;
         Ok(TlsAcceptor {
             current: Arc::new(current?),
-            pending: Pending::default(),
+            unanswered: Pending::default(),
+            answered: Pending::default(),
+            threads: Arc::new(Threads::new().map_err(TlsError::Threads)?),
             failures: Arc::default(),
             clock,
         })
     }
 
-    /// Does the handshake with a client.
+    /// One with the same files and threads, whose handshakes neither wait for these nor lose their places to them: for probes.
+    pub fn apart(&self) -> TlsAcceptor {
+        let (unanswered, answered) = Default::default();
+        TlsAcceptor { unanswered, answered, threads: Arc::new(self.threads.apart()), ..self.clone() }
+    }
+
+    /// Does the handshake with a client, on threads that do nothing else.
     ///
-    /// Ends after 10 seconds at most, and earlier when it waits longest of too many. Dropping it closes the stream.
+    /// Ends after twice 10 seconds at most, and earlier when it waits longest of too many. Dropping it has the stream closed.
     pub async fn accept<S>(&self, stream: S, from: IpAddr) -> Result<Accepted<S>, HandshakeError>
     where
-        S: AsyncRead + AsyncWrite + Unpin,
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let place = self.pending.enter(from);
-        let config = self.current.config.read().clone();
-        let handshake = tokio_rustls::TlsAcceptor::from(config).accept(stream);
-        let stream = tokio::select! {
-            // What is done counts, however late it is.
-            biased;
-            done = handshake => done.map_err(HandshakeError::Failed)?,
-            () = place.lost() => return Err(HandshakeError::Crowded),
-            () = self.clock.sleep(HANDSHAKE_TIME_MAX) => return Err(HandshakeError::Late),
+        let (acceptor, unanswered) = (self.clone(), self.enter(&self.unanswered, from));
+        self.threads.run(async move { acceptor.shake_hands(stream, from, unanswered).await }).await
+    }
+
+    async fn shake_hands<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+        from: IpAddr,
+        unanswered: (Place, Duration),
+    ) -> Result<Accepted<S>, HandshakeError> {
+        let answering = async {
+            let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+            let _turns = (unanswered.0.turn_of_address().await, self.threads.turn().await);
+            let config = self.current.config.read().clone();
+            // This signs, unless it has to ask for the key of another curve.
+            Ok(hello.into_stream(config))
         };
+        let rest = self.within(&unanswered, answering).await?;
+        drop(unanswered);
+        let stream = self.within(&self.enter(&self.answered, from), rest).await?;
         let shown = stream.get_ref().1.peer_certificates();
         let client = shown.and_then(<[_]>::first).and_then(ClientName::of);
         Ok(Accepted { stream, client })
+    }
+
+    /// A place, and until when it is kept.
+    fn enter(&self, among: &Pending, from: IpAddr) -> (Place, Duration) {
+        (among.enter(from), self.clock.now() + HANDSHAKE_TIME_MAX)
+    }
+
+    async fn within<T>(
+        &self,
+        (place, late): &(Place, Duration),
+        step: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, HandshakeError> {
+        tokio::select! {
+            // What is done counts, however late it is.
+            biased;
+            done = step => done.map_err(HandshakeError::Failed),
+            () = place.lost() => Err(HandshakeError::Crowded),
+            () = self.clock.sleep_until(*late) => Err(HandshakeError::Late),
+        }
     }
 
     /// Tells the log why a handshake has failed: as a warning where somebody may want to know, but not of thousands.

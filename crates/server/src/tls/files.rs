@@ -38,6 +38,9 @@ pub enum TlsError {
     /// What was chosen does not fit together.
     #[error("TLS cannot be set up: {0}")]
     SetUp(#[from] rustls::Error),
+    /// The system gives no threads.
+    #[error("the threads for TLS handshakes cannot be started: {0}")]
+    Threads(#[source] io::Error),
 }
 
 impl TlsError {

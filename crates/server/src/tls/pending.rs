@@ -3,35 +3,47 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base::Shutdown;
+use base::{Shutdown, Turn, Window};
 use parking_lot::Mutex;
 use tracing::warn;
 
 use crate::clients::whose;
 
-/// Handshakes under way at a time. An honest one takes some round trips, so that this is far more than honest clients
-/// need; each can hold some 64 KiB.
-const HANDSHAKES_MAX: usize = 1024;
+/// Handshakes at a time that wait for their answer, and as many that have it. Honest clients get there only when thousands
+/// come at once, and then come again; each can hold some 64 KiB.
+pub(super) const HANDSHAKES_MAX: usize = 1024;
 /// Addresses with no more than these count alike: else many with one silent handshake each would push out an honest client that makes two.
 const FEW_HANDSHAKES: usize = 4;
 
 /// The handshakes under way. When there are too many, the oldest of the address that has most is given up: a client
-/// that says nothing loses its place, one that talks has long been through, and one that floods takes only its own.
+/// that says nothing loses its place, and one that floods takes only its own.
 #[derive(Clone, Default)]
 pub(super) struct Pending(Arc<Mutex<Queue>>);
 
 #[derive(Default)]
 struct Queue {
     next: u64,
-    /// By whose they are, and then in the order in which they came. None is empty.
-    waiting: HashMap<IpAddr, BTreeMap<u64, Shutdown>>,
+    waiting: HashMap<IpAddr, OfAddress>,
     count: usize,
     given_up: u64,
 }
 
+struct OfAddress {
+    /// In the order in which they came. Never empty.
+    places: BTreeMap<u64, Shutdown>,
+    /// Of [`FEW_HANDSHAKES`].
+    turns: Arc<Window>,
+}
+
+impl Default for OfAddress {
+    fn default() -> OfAddress {
+        OfAddress { places: BTreeMap::new(), turns: Arc::new(Window::new(FEW_HANDSHAKES)) }
+    }
+}
+
 impl Queue {
     fn remove(&mut self, address: IpAddr, number: u64) -> Option<Shutdown> {
-        let of_address = self.waiting.get_mut(&address)?;
+        let of_address = &mut self.waiting.get_mut(&address)?.places;
         let lost = of_address.remove(&number)?;
         if of_address.is_empty() {
             self.waiting.remove(&address);
@@ -41,8 +53,8 @@ impl Queue {
     }
 
     fn give_up_one(&mut self) {
-        let oldest = self.waiting.iter().filter_map(|(address, of)| {
-            Some((Reverse(of.len().max(FEW_HANDSHAKES)), *of.keys().next()?, *address))
+        let oldest = self.waiting.iter().filter_map(|(address, OfAddress { places, .. })| {
+            Some((Reverse(places.len().max(FEW_HANDSHAKES)), *places.keys().next()?, *address))
         });
         let Some((_, number, address)) = oldest.min() else { return };
         if let Some(lost) = self.remove(address, number) {
@@ -62,6 +74,7 @@ pub(super) struct Place {
     address: IpAddr,
     number: u64,
     lost: Shutdown,
+    turns: Arc<Window>,
 }
 
 impl Pending {
@@ -74,10 +87,12 @@ impl Pending {
         if queue.count >= HANDSHAKES_MAX {
             queue.give_up_one();
         }
-        queue.waiting.entry(address).or_default().insert(number, lost.clone());
+        let of_address = queue.waiting.entry(address).or_default();
+        of_address.places.insert(number, lost.clone());
+        let turns = of_address.turns.clone();
         queue.count += 1;
         drop(queue);
-        Place { pending: self.clone(), address, number, lost }
+        Place { pending: self.clone(), address, number, lost, turns }
     }
 }
 
@@ -85,6 +100,11 @@ impl Place {
     /// Completes when another has taken the place.
     pub(super) async fn lost(&self) {
         self.lost.begun().await;
+    }
+
+    /// Completes when it is one of the few of its address that may ask for a thread: others do not wait for all of a flood.
+    pub(super) async fn turn_of_address(&self) -> Turn {
+        self.turns.take(1).await
     }
 }
 
@@ -96,6 +116,8 @@ impl Drop for Place {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     fn address(last: u8) -> IpAddr {
@@ -123,6 +145,14 @@ mod tests {
         let _silent: Vec<_> = (0..HANDSHAKES_MAX).map(stranger).collect();
         let honest: Vec<_> = (0..FEW_HANDSHAKES).map(|_| pending.enter(address(2))).collect();
         assert!(honest.iter().all(|place| !place.lost.has_begun()));
+    }
+
+    #[test]
+    fn few_of_a_flood_ask_for_a_thread_at_a_time() {
+        let pending = Pending::default();
+        let places = [1, 1, 1, 1, 1, 2].map(|last| pending.enter(address(last)));
+        let turns = places.each_ref().map(|place| place.turn_of_address().now_or_never());
+        assert_eq!(turns.map(|turn| turn.is_some()), [true, true, true, true, false, true]);
     }
 
     #[tokio::test]

@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use authority::{Authority, Credentials};
 use base::{ManualClock, Shutdown, Supervisor};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, join, pending};
 use rustls::pki_types::ServerName;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy_bidirectional, duplex};
 use tokio_rustls::TlsConnector;
 
 use super::*;
 use crate::files::{LOOK_INTERVAL, look};
+use crate::tls::pending::HANDSHAKES_MAX;
 use crate::tls::{AllowedClients, CipherSuite, TlsVersion};
 
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -503,13 +506,97 @@ async fn a_client_that_says_nothing_is_given_up() {
     let acceptor = TlsAcceptor::read(settings.clone(), Arc::new(clock.clone())).await.unwrap();
     let (_near, far) = duplex(1);
     let (accepted, ()) =
-        tokio::join!(acceptor.accept(far, CLIENT), async { clock.advance(HANDSHAKE_TIME_MAX) });
+        tokio::join!(biased; acceptor.accept(far, CLIENT), async { clock.advance(HANDSHAKE_TIME_MAX) });
     assert!(matches!(accepted, Err(HandshakeError::Late)));
 
     let (near, far) = duplex(1);
     drop(near);
     let error = acceptor.accept(far, CLIENT).await.err().unwrap();
     assert!(error.is_probe(), "{error}");
+}
+
+/// A handshake of which only the hello has been sent. The acceptor was polled once: its task may have much else to do.
+struct Halfway<'a> {
+    accepted: LocalBoxFuture<'a, Result<(), HandshakeError>>,
+    connected: LocalBoxFuture<'a, ()>,
+    to_client: DuplexStream,
+    to_server: DuplexStream,
+}
+
+impl<'a> Halfway<'a> {
+    async fn new(acceptor: &'a TlsAcceptor, client: &'a Client) -> Halfway<'a> {
+        let [(near, mut to_client), (mut to_server, far)] = [16 << 10; 2].map(duplex);
+        let mut connected = client.connect(near).then(async |_stream| pending().await).boxed_local();
+        assert!(connected.as_mut().now_or_never().is_none());
+        let mut hello = vec![0; 16 << 10];
+        let length = to_client.read(&mut hello).await.unwrap();
+        to_server.write_all(&hello[..length]).await.unwrap();
+        let mut accepted = acceptor.accept(far, CLIENT).map(|accepted| accepted.map(drop)).boxed_local();
+        assert!(accepted.as_mut().now_or_never().is_none());
+        Halfway { accepted, connected, to_client, to_server }
+    }
+
+    /// Waits until it is, or is given up.
+    async fn is_answered(&mut self) -> bool {
+        let first = tokio::time::timeout(Duration::from_secs(60), self.to_server.read_u8()).await.unwrap();
+        let Ok(first) = first else { return false };
+        self.to_client.write_u8(first).await.is_ok()
+    }
+
+    async fn go_on(mut self) -> Result<(), HandshakeError> {
+        let passing_on = copy_bidirectional(&mut self.to_client, &mut self.to_server);
+        tokio::select! {
+            accepted = self.accepted => accepted,
+            _ = join(self.connected, passing_on) => unreachable!("the client stays"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_handshake_that_is_answered_is_not_pushed_out_by_those_that_come() {
+    let files = Files::new();
+    let (acceptor, client) = (acceptor(files.open_to_all()).await, Client::of(&files.authority));
+    let mut handshake = Halfway::new(&acceptor, &client).await;
+    assert!(handshake.is_answered().await);
+    let (_silent, crowd): (Vec<_>, Vec<_>) = (0..=HANDSHAKES_MAX).map(|_| duplex(1)).unzip();
+    let mut crowd = Vec::from_iter(crowd.into_iter().map(|far| Box::pin(acceptor.accept(far, CLIENT))));
+    assert!(crowd.iter_mut().all(|accepted| accepted.now_or_never().is_none()));
+    assert!(matches!(crowd.remove(0).await, Err(HandshakeError::Crowded)));
+    handshake.go_on().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_hello_waits_for_a_turn_of_its_address_and_of_the_threads_and_that_of_a_probe_for_neither() {
+    let (files, clock) = (Files::new(), ManualClock::default());
+    let acceptor = TlsAcceptor::read(files.open_to_all(), Arc::new(clock.clone())).await.unwrap();
+    let (client, place) = (Client::of(&files.authority), acceptor.unanswered.enter(CLIENT));
+    for of_address in [true, false] {
+        let _all_turns = match of_address {
+            true => Vec::from_iter(std::iter::from_fn(|| place.turn_of_address().now_or_never())),
+            false => vec![acceptor.threads.turn().await],
+        };
+        let mut handshake = Halfway::new(&acceptor, &client).await;
+        assert_eq!(meet(&acceptor.apart(), &client).await, Ok(None));
+        clock.advance(HANDSHAKE_TIME_MAX);
+        assert!(!handshake.is_answered().await);
+    }
+}
+
+#[tokio::test]
+async fn a_client_has_its_time_anew_when_it_is_answered_and_is_given_up_then() {
+    let (files, clock) = (Files::new(), ManualClock::default());
+    let acceptor = TlsAcceptor::read(files.open_to_all(), Arc::new(clock.clone())).await.unwrap();
+    let (client, nearly) = (Client::of(&files.authority), HANDSHAKE_TIME_MAX - Duration::from_secs(1));
+    let turn = acceptor.threads.turn().await;
+    let (mut quick, mut slow) =
+        (Halfway::new(&acceptor, &client).await, Halfway::new(&acceptor, &client).await);
+    clock.advance(nearly);
+    drop(turn);
+    assert!(quick.is_answered().await && slow.is_answered().await);
+    clock.advance(nearly);
+    quick.go_on().await.unwrap();
+    clock.advance(Duration::from_secs(1));
+    assert!(matches!(slow.accepted.await, Err(HandshakeError::Late)));
 }
 
 #[tokio::test]
