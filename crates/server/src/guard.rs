@@ -11,6 +11,8 @@
 //! ends a connection on which they come. And it keeps a call that is cancelled while its answer waits for the socket, until that takes
 //! more; and to the connection's end one whose answer waits for the connection's window (h2 0.4.21, `assign_connection_capacity`). Which
 //! calls these are cannot be seen from here, so all count, and after some thousand the client is asked to connect anew.
+//!
+//! Nor does it say which call was the last one until the client has answered its GOAWAY: the guard does, for one that is not waited for.
 
 pub(crate) mod frames;
 mod preface;
@@ -43,17 +45,29 @@ const RESETS_TIMES_MAX: u32 = 3;
 const CALM_DOWN: &[u8] =
     b"\x00\x00\x16\x07\x00\x00\x00\x00\x00\x7f\xff\xff\xff\x00\x00\x00\x0btoo_many_pings";
 
+/// The head of a GOAWAY frame that has the last stream and a reason, and no words.
+const GOAWAY_HEAD: &[u8] = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00";
+const NO_ERROR: [u8; 4] = [0; 4];
+
 /// What a guard has seen of a client, for who serves the connection.
 pub(crate) struct Conduct {
     /// Given when the client should be asked to connect anew.
     worn_out: Shutdown,
     spoke: AtomicBool,
     offence: OnceLock<&'static str>,
+    is_dismissed: AtomicBool,
 }
 
 impl Conduct {
     pub(crate) fn new(worn_out: Shutdown) -> Arc<Conduct> {
-        Arc::new(Conduct { worn_out, spoke: AtomicBool::new(false), offence: OnceLock::new() })
+        let [spoke, is_dismissed] = [false; 2].map(AtomicBool::new);
+        Arc::new(Conduct { worn_out, spoke, offence: OnceLock::new(), is_dismissed })
+    }
+
+    /// Has the next flush name the last call that was read. The client then knows that later ones have not happened, and gRPC sends them
+    /// to another server (RFC 9113, section 6.8). So nothing may be read any more.
+    pub(crate) fn dismiss(&self) {
+        self.is_dismissed.store(true, Ordering::Relaxed);
     }
 
     /// Whether the client has sent anything but a part of HTTP/2's preface.
@@ -82,7 +96,7 @@ pub(crate) struct FrameGuard<S> {
     resets: u64,
     /// With so many the connection is worn out. Without a number nothing is held against the client.
     resets_max: Option<u32>,
-    /// How much of [`CALM_DOWN`] has been sent.
+    /// How much of the last words has been sent.
     said: usize,
 }
 
@@ -162,11 +176,22 @@ impl<S: AsyncWrite + Unpin> FrameGuard<S> {
         if self.strikes <= STRIKES_MAX || !self.outbound.is_between_frames() {
             return Poll::Ready(Ok(()));
         }
-        while let Some(rest) = CALM_DOWN.get(self.said..).filter(|rest| !rest.is_empty()) {
+        ready!(self.poll_last_words(context, CALM_DOWN))?;
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the client pings too often")))
+    }
+
+    /// The GOAWAY that is due for a client that is dismissed. None for one that may do as it likes: its frames are not followed.
+    fn dismissal(&self) -> Option<Vec<u8>> {
+        let is_due = self.conduct.is_dismissed.load(Ordering::Relaxed) && self.outbound.is_between_frames();
+        let last = self.inbound.newest_stream().filter(|_| is_due)?;
+        Some([GOAWAY_HEAD, &last.to_be_bytes(), &NO_ERROR].concat())
+    }
+
+    fn poll_last_words(&mut self, context: &mut Context<'_>, words: &[u8]) -> Poll<io::Result<()>> {
+        while let Some(rest) = words.get(self.said..).filter(|rest| !rest.is_empty()) {
             self.said += ready!(Pin::new(&mut self.stream).poll_write(context, rest))?;
         }
-        ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the client pings too often")))
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 }
 
@@ -218,7 +243,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for FrameGuard<S> {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let guard = self.get_mut();
         ready!(guard.poll_patience(context))?;
-        Pin::new(&mut guard.stream).poll_flush(context)
+        match guard.dismissal() {
+            Some(goaway) => guard.poll_last_words(context, &goaway),
+            None => Pin::new(&mut guard.stream).poll_flush(context),
+        }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -305,7 +305,11 @@ impl Connection {
             biased;
             () = cut.begun() => {}
             ended = drive(connection.as_mut(), &mut calls, &mut outbox, is_busy) => ended.unwrap_or_else(failed),
-            () = until_idle(caller.as_deref(), lead, clock.as_ref(), said_at) => {}
+            () = until_idle(caller.as_deref(), lead, clock.as_ref(), said_at) => {
+                conduct.dismiss();
+                // This flushes, and does not wait for a client that takes nothing.
+                let _ = outbox.drive(pin!(std::future::ready(io::Result::Ok(()))), || false).await;
+            }
         }
     }
 }

@@ -65,6 +65,11 @@ impl Frames {
         matches!(self.position, Position::Header(0))
     }
 
+    /// The stream of a client's newest call, or 0; none where it does not speak HTTP/2.
+    pub(crate) fn newest_stream(&self) -> Option<u32> {
+        self.newest_stream.filter(|_| matches!(self.position, Position::Header(_) | Position::Payload(_)))
+    }
+
     /// Shows each frame whose header is complete with `bytes`.
     pub(crate) fn pass(&mut self, mut bytes: &[u8], mut seen: impl FnMut(Frame)) {
         while !bytes.is_empty() {

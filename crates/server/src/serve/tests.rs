@@ -337,3 +337,29 @@ async fn the_kernel_queues_little_of_what_goes_to_another_server() {
     tune(&stream, Serves::Peers);
     assert_ne!(SockRef::from(&stream).tcp_notsent_lowat().unwrap(), 0);
 }
+
+/// All that a client gets who says this and then stands still, from a server that stops.
+async fn heard_by_one_that_stands_still(said: &[u8]) -> Vec<u8> {
+    let (clock, stop, (mut client, pipe)) = (ManualClock::default(), Shutdown::new(), duplex(PIPE_BYTES));
+    client.write_all(said).await.unwrap();
+    let mut serving = pin!(serve(server(clock.clone()).await, pipe, stop.clone()));
+    while timeout(Duration::from_millis(1), serving.as_mut()).await.is_err() {
+        stop.begin();
+        clock.advance(DRAIN_LOOK_INTERVAL);
+    }
+    let mut heard = Vec::new();
+    client.read_to_end(&mut heard).await.unwrap();
+    heard
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_does_not_answer_the_goodbye_is_told_which_call_was_its_last() {
+    let get = |stream: u8| [b"\0\0\x03\x01\x05\0\0\0", &[stream][..], b"\x82\x84\x86"].concat();
+    let goaway = |last: u8| [b"\0\0\x08\x07\0\0\0\0\0\0\0\0", &[last][..], b"\0\0\0\0"].concat();
+    assert!(heard_by_one_that_stands_still(PREFACE).await.ends_with(&goaway(0)));
+    assert!(
+        heard_by_one_that_stands_still(&[PREFACE, &get(1), &get(3)].concat()).await.ends_with(&goaway(3))
+    );
+    let of_http1 = heard_by_one_that_stands_still(b"GET /livez HTTP/1.1\r\n").await;
+    assert!(!of_http1.contains(&0), "{of_http1:?}");
+}
