@@ -25,11 +25,12 @@ var kinds = map[string]struct {
 	reads bool
 	step  func(*client, context.Context) error
 }{
-	"get":   {"gets any of the keys", true, (*client).get},
-	"list":  {"lists a page of 500 from any of the keys on", true, (*client).list},
-	"put":   {"puts any of the keys", false, (*client).put},
-	"lease": {"keeps a lease alive: a step is a renewal, timed from the one before, and a failure is a lease that is lost", false, (*client).holdLease},
-	"watch": {"watches one key, and each client the next: a step is an event of a put of the crowd, timed from its begin", false, (*client).watch},
+	"get":    {"gets any of the keys", true, (*client).get},
+	"list":   {"lists a page of 500 from any of the keys on", true, (*client).list},
+	"stream": {"lists all of the keys by RangeStream", true, (*client).stream},
+	"put":    {"puts any of the keys", false, (*client).put},
+	"lease":  {"keeps a lease alive: a step is a renewal, timed from the one before, and a failure is a lease that is lost", false, (*client).holdLease},
+	"watch":  {"watches one key, and each client the next: a step is an event of a put of the crowd, timed from its begin", false, (*client).watch},
 }
 
 // A client is one of a group.
@@ -45,7 +46,7 @@ func (c *client) run(ctx context.Context) {
 	sleep(ctx, rand.N(c.pause+1))
 	for step := kinds[c.kind].step; ctx.Err() == nil; sleep(ctx, c.pause) {
 		if err := step(c, ctx); err != nil && ctx.Err() == nil {
-			c.seen.failed(err)
+			c.seen.Failed(err)
 			sleep(ctx, failurePause)
 		}
 	}
@@ -61,7 +62,7 @@ func (c *client) do(ctx context.Context, op clientv3.Op) error {
 	begun := time.Now()
 	_, err := c.etcd.Do(ctx, op)
 	if err == nil {
-		c.seen.took(begun)
+		c.seen.Took(begun)
 	}
 	return err
 }
@@ -73,6 +74,23 @@ func (c *client) get(ctx context.Context) error {
 func (c *client) list(ctx context.Context) error {
 	rest := clientv3.WithRange(clientv3.GetPrefixRangeEnd(c.prefix))
 	return c.do(ctx, clientv3.OpGet(c.key(rand.Int()), rest, clientv3.WithLimit(pageObjects)))
+}
+
+func (c *client) stream(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	begun := time.Now()
+	pieces, err := c.etcd.GetStream(ctx, c.prefix, clientv3.WithPrefix())
+	if err != nil {
+		return err
+	}
+	for piece := range pieces {
+		if err := piece.Err(); err != nil {
+			return err
+		}
+	}
+	c.seen.Took(begun)
+	return nil
 }
 
 // put begins its value with the time, for those who watch.
@@ -97,7 +115,7 @@ func (c *client) holdLease(ctx context.Context) error {
 		return err
 	}
 	for before := time.Now(); <-renewals != nil; before = time.Now() {
-		c.seen.took(before)
+		c.seen.Took(before)
 	}
 	return errLeaseLost
 }
@@ -113,7 +131,7 @@ func (c *client) watch(ctx context.Context) error {
 		for _, event := range answer.Events {
 			stamp, _, _ := strings.Cut(string(event.Kv.Value), " ")
 			if begun, err := time.Parse(time.RFC3339Nano, stamp); err == nil {
-				c.seen.took(begun)
+				c.seen.Took(begun)
 			}
 		}
 	}

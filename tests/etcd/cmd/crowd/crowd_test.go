@@ -50,7 +50,7 @@ func connectTo(t *testing.T, store *harness.Store) *clientv3.Client {
 }
 
 func TestEachKindMakesStepsAlsoOnAStoreThatItHasUsed(t *testing.T) {
-	const groups = "get,clients=4,connections=2,keys=300,pause=10ms list,pause=10ms put,pause=10ms lease watch"
+	const groups = "get,clients=4,connections=2,keys=300,pause=10ms list,pause=10ms stream,pause=10ms put,pause=10ms lease watch"
 	orlop := harness.StartOrlop(t)
 	for _, store := range []*harness.Store{harness.StartEtcd(t), orlop, orlop} {
 		have := map[string]bool{}

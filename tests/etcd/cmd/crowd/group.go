@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/orlop/orlop/tests/etcd/cmd/internal/tally"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -30,7 +31,7 @@ type group struct {
 	prefix                          string
 	keys, bytes, at                 int
 	after, pause, timeout, ttl      time.Duration
-	seen                            tally
+	seen                            tally.Tally
 }
 
 func (g *group) settings() *flag.FlagSet {

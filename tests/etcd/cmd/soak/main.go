@@ -77,7 +77,7 @@ func soak(ctx context.Context, o options, out io.Writer) error {
 			}
 		})
 	}
-	var seen tally
+	var seen tallies
 	var mirrors []*mirror
 	var writers []*writer
 	for _, r := range resourcesOf(o.nodes) {
@@ -125,7 +125,7 @@ func revisionOfEmpty(ctx context.Context, client *clientv3.Client) (int64, error
 }
 
 // compact does as kube-apiserver: each time to the revision that was the newest the time before.
-func compact(ctx context.Context, client *clientv3.Client, interval time.Duration, seen *tally) error {
+func compact(ctx context.Context, client *clientv3.Client, interval time.Duration, seen *tallies) error {
 	var before int64
 	var beforeAt time.Time
 	return every(ctx, interval, func() error {
@@ -136,12 +136,12 @@ func compact(ctx context.Context, client *clientv3.Client, interval time.Duratio
 		ctx, cancel := context.WithTimeout(ctx, requestTimeMax)
 		defer cancel()
 		now, err := client.Put(ctx, "compact_rev_key", fmt.Sprint(before))
-		if seen.failed(err) {
+		if seen.failures.Failed(err) {
 			return nil
 		}
 		if before > 0 {
 			_, err = client.Compact(ctx, before)
-			seen.failed(err)
+			seen.failures.Failed(err)
 		}
 		before, beforeAt = now.Header.Revision, time.Now()
 		return nil

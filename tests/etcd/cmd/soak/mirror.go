@@ -40,7 +40,7 @@ func newMirror(prefix string, revision int64) *mirror {
 	return &mirror{prefix: prefix, revision: revision, objects: map[string]version{}}
 }
 
-func (m *mirror) follow(ctx context.Context, client *clientv3.Client, seen *tally) error {
+func (m *mirror) follow(ctx context.Context, client *clientv3.Client, seen *tallies) error {
 	// A stream of its own, as each resource has in kube-apiserver.
 	watcher := clientv3.NewWatcher(client)
 	defer watcher.Close()
@@ -57,7 +57,7 @@ func (m *mirror) follow(ctx context.Context, client *clientv3.Client, seen *tall
 }
 
 // apply takes the events of one answer, which are whole revisions.
-func (m *mirror) apply(changes []*clientv3.Event, seen *tally) error {
+func (m *mirror) apply(changes []*clientv3.Event, seen *tallies) error {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
 	for _, change := range changes {
@@ -74,7 +74,7 @@ func (m *mirror) apply(changes []*clientv3.Event, seen *tally) error {
 			continue
 		}
 		m.objects[key] = now
-		seen.took(events, timeOf(change.Kv.Value))
+		seen.events.Took(timeOf(change.Kv.Value))
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (m *mirror) catchUp(ctx context.Context, patience time.Duration) error {
 }
 
 // check compares the mirror with a list at its revision.
-func (m *mirror) check(ctx context.Context, client *clientv3.Client, seen *tally) error {
+func (m *mirror) check(ctx context.Context, client *clientv3.Client, seen *tallies) error {
 	m.mutex.Lock()
 	revision, left := m.revision, maps.Clone(m.objects)
 	m.mutex.Unlock()
@@ -112,7 +112,7 @@ func (m *mirror) check(ctx context.Context, client *clientv3.Client, seen *tally
 		ctx, cancel := context.WithTimeout(ctx, requestTimeMax)
 		page, err := client.Get(ctx, from, clientv3.WithRange(end), clientv3.WithRev(revision), clientv3.WithLimit(pageKeys))
 		cancel()
-		if seen.failed(err) {
+		if seen.failures.Failed(err) {
 			return nil
 		}
 		if page.Count != int64(len(left)) {
@@ -131,6 +131,6 @@ func (m *mirror) check(ctx context.Context, client *clientv3.Client, seen *tally
 	if len(left) > 0 {
 		return fmt.Errorf("a list of %s at revision %d lacks %d objects", m.prefix, revision, len(left))
 	}
-	seen.took(lists, begun)
+	seen.lists.Took(begun)
 	return nil
 }

@@ -7,81 +7,31 @@ import (
 	"io"
 	"math"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
+
+	"github.com/orlop/orlop/tests/etcd/cmd/internal/tally"
 )
 
-// What is timed.
-type kind int
-
-const (
+// The tallies of a run.
+type tallies struct {
 	// Until the answer, or the failure.
-	writes kind = iota
+	writes tally.Tally
 	// From the begin of a put until a watch tells of it.
-	events
+	events tally.Tally
 	// Whole ones that were found right.
-	lists
-	kinds
-)
-
-// A window is what has happened between two lines.
-type window struct {
-	times    [kinds][]time.Duration
-	failures int
-	last     error
+	lists tally.Tally
+	// Of any request.
+	failures tally.Tally
 }
 
-// millis is a quantile of the times; not a number where there are none.
-func (w window) millis(of kind, quantile float64) float64 {
-	times := slices.Sorted(slices.Values(w.times[of]))
-	if len(times) == 0 {
-		return math.NaN()
-	}
-	return times[int(quantile*float64(len(times)-1))].Seconds() * 1000
-}
-
-// A tally is the window that is open.
-type tally struct {
-	mutex sync.Mutex
-	open  window
-}
-
-func (t *tally) took(what kind, begun time.Time) {
-	t.mutex.Lock()
-	defer t.mutex.Unlock()
-	t.open.times[what] = append(t.open.times[what], time.Since(begun))
-}
-
-// failed counts err, if it is one.
-func (t *tally) failed(err error) bool {
-	if err == nil {
-		return false
-	}
-	t.mutex.Lock()
-	defer t.mutex.Unlock()
-	t.open.failures++
-	t.open.last = err
-	return true
-}
-
-func (t *tally) lastFailure() error {
-	t.mutex.Lock()
-	defer t.mutex.Unlock()
-	return t.open.last
-}
-
-func (t *tally) take() (closed window) {
-	t.mutex.Lock()
-	defer t.mutex.Unlock()
-	closed, t.open = t.open, window{}
-	return closed
+func (t *tallies) take() (writes, events, lists, failures tally.Window) {
+	return t.writes.Take(), t.events.Take(), t.lists.Take(), t.failures.Take()
 }
 
 // report prints lines until the time is over.
-func report(ctx context.Context, o options, seen *tally, out io.Writer) error {
+func report(ctx context.Context, o options, seen *tallies, out io.Writer) error {
 	seen.take()
 	fmt.Fprintln(out, "minute writes/s  p50 ms  p99 ms  max ms  event p99  lists  longest ms  failed"+strings.Repeat("  CPU %    MiB", len(o.metrics)))
 	before := make([]usage, len(o.metrics))
@@ -90,17 +40,17 @@ func report(ctx context.Context, o options, seen *tally, out io.Writer) error {
 	}
 	begun, seconds := time.Now(), o.reportEvery.Seconds()
 	return every(ctx, o.reportEvery, func() error {
-		w := seen.take()
+		writes, events, lists, failures := seen.take()
 		line := fmt.Sprintf("%6.1f %8.0f %7.1f %7.0f %7.0f %10.0f %6d %11.0f %7d", time.Since(begun).Minutes(),
-			float64(len(w.times[writes]))/seconds, w.millis(writes, 0.5), w.millis(writes, 0.99), w.millis(writes, 1),
-			w.millis(events, 0.99), len(w.times[lists]), w.millis(lists, 1), w.failures)
+			float64(len(writes.Times))/seconds, writes.Millis(0.5), writes.Millis(0.99), writes.Millis(1),
+			events.Millis(0.99), len(lists.Times), lists.Millis(1), failures.Failures)
 		for i, url := range o.metrics {
 			now := usageAt(url)
 			line += fmt.Sprintf(" %6.0f %6.0f", 100*now.cpuSince(before[i])/seconds, now.residentBytes/(1<<20))
 			before[i] = now
 		}
-		if w.last != nil {
-			line += "  " + w.last.Error()
+		if failures.LastFailure != nil {
+			line += "  " + failures.LastFailure.Error()
 		}
 		fmt.Fprintln(out, line)
 		if time.Since(begun) >= o.length {

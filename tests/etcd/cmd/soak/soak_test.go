@@ -58,7 +58,7 @@ func TestASoundStorePassesAndIsNotUsedTwice(t *testing.T) {
 
 func TestAWriteThatIsGoneIsFoundUnlessOneWithoutAnAnswerExplainsIt(t *testing.T) {
 	client, ctx := fresh(t), t.Context()
-	w := resource{prefix: "/a/", objects: 1, bytes: 64}.writers(client, &tally{}, newMirror("/a/", 1))[0]
+	w := resource{prefix: "/a/", objects: 1, bytes: 64}.writers(client, &tallies{}, newMirror("/a/", 1))[0]
 	must(t, w.step(ctx))
 	must(t, w.step(ctx))
 	_, err := client.Delete(ctx, w.own[0].key)
@@ -73,7 +73,7 @@ func TestAWriteThatIsGoneIsFoundUnlessOneWithoutAnAnswerExplainsIt(t *testing.T)
 }
 
 func TestAWatchThatStandsStillIsFound(t *testing.T) {
-	client, ctx, seen, m := fresh(t), t.Context(), &tally{}, newMirror("/a/", 1)
+	client, ctx, seen, m := fresh(t), t.Context(), &tallies{}, newMirror("/a/", 1)
 	must(t, resource{prefix: "/a/", objects: 1, bytes: 64}.writers(client, seen, m)[0].fill(ctx))
 	says(t, m.catchUp(ctx, 50*time.Millisecond), "does not get to revision 2")
 	must(t, m.apply((<-client.Watch(ctx, "/a/", clientv3.WithPrefix(), clientv3.WithRev(2))).Events, seen))
@@ -87,7 +87,7 @@ func TestAStoreThatIsTooSmallEndsTheRun(t *testing.T) {
 }
 
 func TestEachEventThatIsLeftOutOrRepeatedIsFoundByTheNextOneOrByAList(t *testing.T) {
-	client, ctx, seen := fresh(t), t.Context(), &tally{}
+	client, ctx, seen := fresh(t), t.Context(), &tallies{}
 	put := clientv3.OpPut
 	changes := []clientv3.Op{put("/a", "1"), put("/b", "1"), put("/a", "2"), put("/c", "1"), clientv3.OpDelete("/b"), put("/z", "1")}
 	var told []*clientv3.Event

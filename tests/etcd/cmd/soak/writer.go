@@ -42,7 +42,7 @@ func resourcesOf(nodes int) []resource {
 	}
 }
 
-func (r resource) writers(client *clientv3.Client, seen *tally, m *mirror) []*writer {
+func (r resource) writers(client *clientv3.Client, seen *tallies, m *mirror) []*writer {
 	writers := make([]*writer, min(r.objects, writersMax))
 	for i := range writers {
 		writers[i] = &writer{resource: r, client: client, seen: seen, mirror: m, own: make([]object, (r.objects+i)/len(writers))}
@@ -62,7 +62,7 @@ type object struct {
 type writer struct {
 	resource
 	client   *clientv3.Client
-	seen     *tally
+	seen     *tallies
 	mirror   *mirror
 	own      []object
 	next     int
@@ -73,7 +73,7 @@ type writer struct {
 // fill creates the objects as fast as the store takes them, and gives up at the first request that fails.
 func (w *writer) fill(ctx context.Context) error {
 	for range w.own {
-		if err := errors.Join(w.step(ctx), w.seen.lastFailure()); err != nil {
+		if err := errors.Join(w.step(ctx), w.seen.failures.LastFailure()); err != nil {
 			return fmt.Errorf("filling the store: %w", err)
 		}
 	}
@@ -95,7 +95,7 @@ func (w *writer) run(ctx context.Context) error {
 func (w *writer) step(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeMax)
 	defer cancel()
-	if w.seen.failed(w.grantLease(ctx)) {
+	if w.seen.failures.Failed(w.grantLease(ctx)) {
 		return nil
 	}
 	o := &w.own[w.next%len(w.own)]
@@ -109,9 +109,9 @@ func (w *writer) step(ctx context.Context) error {
 	}
 	unchanged := clientv3.Compare(clientv3.ModRevision(o.key), "=", o.revision)
 	answer, err := w.client.Txn(ctx).If(unchanged).Then(change).Else(clientv3.OpGet(o.key)).Commit()
-	w.seen.took(writes, begun)
+	w.seen.writes.Took(begun)
 	switch {
-	case w.seen.failed(err):
+	case w.seen.failures.Failed(err):
 		o.maybePut, o.maybeDeleted = o.maybePut || change.IsPut(), o.maybeDeleted || change.IsDelete()
 	case !answer.Succeeded:
 		return o.learn((*clientv3.GetResponse)(answer.Responses[0].GetResponseRange()))
