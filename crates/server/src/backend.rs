@@ -18,6 +18,7 @@ use crate::convert::to_proto::Identity;
 use crate::error::EtcdError;
 use crate::hand_over::HandOver;
 use crate::leases::Leases;
+use crate::list_pace::{ListPace, ListPacer};
 use crate::metrics::Metrics;
 use crate::observe::HotPrefixes;
 use crate::peer::Peers;
@@ -48,6 +49,7 @@ pub(crate) struct Backend {
     pub(crate) peers: Option<Arc<Peers>>,
     /// Runs what goes on while a client does not read.
     pub(crate) supervisor: Supervisor,
+    pub(crate) pacer: Arc<ListPacer>,
     /// One permit for each snapshot that may be under way.
     pub(crate) snapshots: Arc<Semaphore>,
     /// And for each check.
@@ -112,6 +114,11 @@ impl Backend {
         turn.map(Some).inspect_err(|_| {
             self.metrics.clients.refused_calls.inc();
         })
+    }
+
+    /// What a list waits for that was asked for with these extensions.
+    pub(crate) fn pace(&self, extensions: &Extensions) -> ListPace {
+        self.pacer.pace(Turns::of(extensions).map(|turns| turns.lists.clone()).unwrap_or_default())
     }
 
     /// What sends calls to the other servers.

@@ -28,6 +28,7 @@ mod hand_over;
 mod http;
 mod inline;
 mod leases;
+mod list_pace;
 mod metrics;
 pub mod observe;
 mod peer;

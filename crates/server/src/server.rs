@@ -14,6 +14,7 @@ use crate::grpc::Grpc;
 use crate::hand_over::HandOver;
 use crate::http::Http;
 use crate::leases::Leases;
+use crate::list_pace::ListPacer;
 use crate::metrics::{CountingFollower, Metrics};
 use crate::observe::HotPrefixes;
 use crate::peer::{Departure, Fleet, Peers};
@@ -122,6 +123,7 @@ impl Server {
         let feeds = peers.as_ref().map(|peers| peers.feeds.clone());
         let backend = Arc::new(Backend {
             hand_over: HandOver::start(store.clone(), feeds, clock.clone(), &supervisor, drained.clone()),
+            pacer: ListPacer::new(clock.clone()),
             store,
             engine,
             clock,

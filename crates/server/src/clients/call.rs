@@ -113,6 +113,11 @@ impl Caller {
     ) -> Result<SemaphorePermit<'_>, Status> {
         let turn = self.client().turns.list(is_page).await;
         // With the turn in hand: else all that wait for theirs would be refused one after the other.
+        self.wait_for_room(clock).await.map(|()| turn)
+    }
+
+    /// The second half of [`Caller::begin_list`].
+    pub(crate) async fn wait_for_room(&self, clock: &dyn Clock) -> Result<(), Status> {
         let late = clock.now() + ROOM_TIME_MAX;
         while !self.client().has_room(0) {
             if clock.now() >= late {
@@ -120,7 +125,7 @@ impl Caller {
             }
             clock.sleep(ROOM_AGAIN_AFTER).await;
         }
-        Ok(turn)
+        Ok(())
     }
 
     /// Has a further piece of a range `take` its turns, once half of the room is free that the client's watchers leave, however long

@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, TryAcquireEr
 use tracing::warn;
 
 use super::Caller;
+use crate::list_pace::Line;
 
 /// Reads without a limit that one client has evaluated at a time: each may hold an answer of any size before it is
 /// known how large it is. The others wait, for as long as these take.
@@ -36,6 +37,8 @@ pub(crate) struct Turns {
     page_reads: Semaphore,
     doubtful_reads: Semaphore,
     pieces_ahead: Arc<Semaphore>,
+    /// Where its lists wait to begin, with these turns in hand.
+    pub(crate) lists: Line,
     /// A permit for each byte.
     large_answers: Arc<Semaphore>,
     /// A permit for each condition and operation.
@@ -56,6 +59,7 @@ impl Default for Turns {
             page_reads: Semaphore::new(PAGE_READS_MAX),
             doubtful_reads: Semaphore::new(DOUBTFUL_READS_MAX),
             pieces_ahead: Arc::new(Semaphore::new(PIECES_AHEAD_MAX)),
+            lists: Line::default(),
             large_answers: Arc::new(Semaphore::new(LARGE_ANSWERS_BYTES_MAX as usize)),
             operations: Semaphore::new(OPERATIONS_MAX as usize),
             refused_transactions: AtomicUsize::new(0),

@@ -36,6 +36,7 @@ pub(crate) struct ServerMetrics {
     current_revision: Gauge,
     compact_revision: Gauge,
     reclaimed_revision: Gauge,
+    pub(crate) lists_waiting: Gauge,
     version: Family<[(&'static str, &'static str); 1], Gauge>,
     cluster_version: Family<[(&'static str, &'static str); 1], Gauge>,
     is_learner: Gauge,
@@ -114,6 +115,8 @@ impl ServerMetrics {
         registry.register("orlop_engine_silence_seconds", help, server.engine_silence_secs.clone());
         let help = "Regions of TiKV that this server has found not to answer: writes that need them wait, and others go on";
         registry.register("orlop_engine_unavailable_regions", help, server.unavailable_regions.clone());
+        let help = "Lists, pieces of streams and gets of large values that wait to begin: more are asked for than the processors can make";
+        registry.register("orlop_lists_waiting", help, server.lists_waiting.clone());
         let help = "How far TiKV's safe point was behind --tikv-gc-lifetime when this server, which leads, last looked: somebody holds it, \
                     or nobody collects";
         registry.register("orlop_engine_safe_point_lag_seconds", help, server.overdue_secs.clone());
@@ -173,6 +176,7 @@ impl ServerMetrics {
         self.compact_revision.set(backend.store.keys.compacted().map_or(-1, model::Revision::get));
         self.reclaimed_revision.set(backend.store.keys.reclaimed_through().map_or(-1, model::Revision::get));
         self.keys.set(i64::try_from(backend.store.keys.key_count()).unwrap_or(i64::MAX));
+        self.lists_waiting.set(signed(backend.pacer.waiting()));
         for alarm in [Alarm::NoSpace, Alarm::Corrupt] {
             let is_raised = backend.store.system.is_raised(alarm);
             self.alarms.get_or_create(&[("alarm", alarm_name(alarm))]).set(is_raised.into());

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use futures_util::stream::{BoxStream, TryStreamExt};
 use model::{Op, RangeOp, ReadRevision, Revision, SortTarget, Txn};
-use partition::{RangeOutcome, ReadFailure, TxnOutcome, UserKeys};
+use partition::{Extent, RangeOutcome, ReadFailure, TxnOutcome, UserKeys};
 use prost::Message;
 use proto::codec::PREFIX_BYTES;
 use proto::etcdserverpb::{
@@ -23,7 +23,7 @@ use super::long_range::LongRange;
 use super::range_stream;
 use crate::admission::cost_bytes;
 use crate::backend::Backend;
-use crate::clients::{AnswerRoom, ROOM_TIME_MAX, Turns};
+use crate::clients::{AnswerRoom, Caller, ROOM_TIME_MAX, Turns};
 use crate::convert::{from_proto, to_proto};
 use crate::error::EtcdError;
 use crate::failure;
@@ -35,6 +35,8 @@ use crate::peer::time_left;
 const READS_MAX: usize = 5;
 /// A read of more keys counts as one without a limit. Kubernetes reads pages of 500, and its API server of 10 000.
 const PAGE_KEYS_MAX: usize = 1000;
+/// The keys and bytes that a list is taken to have where the index cannot tell, and the first piece of a long range: a page of pods.
+const USUAL_PAGE: (usize, usize) = (500, 1 << 20);
 
 /// The KV service.
 pub(crate) struct KvService(pub(crate) Arc<Backend>);
@@ -71,7 +73,7 @@ impl KvService {
             backend.access(&extensions).read(&op.range)?;
         }
         backend.metrics.mvcc.ranges.inc();
-        match read(backend, &op, (serializable, overdue_at), Turns::of(&extensions)).await? {
+        match read(backend, &op, (serializable, overdue_at), &extensions).await? {
             Read::Whole { newest, outcome, room } => {
                 sendable(to_proto::range(backend.identity().header(newest), outcome), room)
                     .map(RangeAnswer::Whole)
@@ -169,12 +171,12 @@ async fn read(
     backend: &Arc<Backend>,
     op: &RangeOp,
     (serializable, overdue_at): (bool, Duration),
-    turns: Option<&Turns>,
+    extensions: &Extensions,
 ) -> Result<Read, Status> {
     let mut tries = 0;
     loop {
         tries += 1;
-        match read_once(backend, op, (serializable, overdue_at), turns).await {
+        match read_once(backend, op, (serializable, overdue_at), extensions).await {
             Err(ReadFailure::Compacted(_)) if op.revision == ReadRevision::Latest => {
                 may_read_again(tries).map_err(failure::read)?
             }
@@ -207,30 +209,53 @@ async fn read_once(
     backend: &Arc<Backend>,
     op: &RangeOp,
     (serializable, overdue_at): (bool, Duration),
-    turns: Option<&Turns>,
+    extensions: &Extensions,
 ) -> Result<Option<Read>, ReadFailure> {
     let view = backend.view(op.revision, serializable).instrument(base::step("confirm")).await?;
     let read = async {
-        if is_list(op)
-            && op.limit != 1
-            && let Some(extent) = LongRange::extent(&view, op).await
-        {
-            let range = Box::pin(LongRange::begin(backend, view, op, extent)).await?;
-            return Ok(Some(Read::Long(Box::new(range))));
+        let is_of_several = is_list(op) && op.limit != 1;
+        if is_of_several {
+            let extent = view.extent(op).await;
+            if Box::pin(wait_to_list(backend, extensions, extent.as_ref(), overdue_at)).await.is_err() {
+                return Ok(None);
+            }
+            if let Some(extent) = extent.filter(LongRange::is_long) {
+                let range = Box::pin(LongRange::begin(backend, view, op, extent)).await?;
+                return Ok(Some(Read::Long(Box::new(range))));
+            }
         }
         let listed = view.list(op).await?;
         let (bytes, mut room) = (listed.value_bytes(), None);
         // A list has had its turn.
-        if let Some(turns) = turns.filter(|_| Turns::is_large(bytes) && !is_list(op)) {
+        if let Some(turns) = Turns::of(extensions).filter(|_| Turns::is_large(bytes) && !is_list(op)) {
             tokio::select! {
                 biased;
                 taken = Box::pin(turns.answer(bytes)) => room = Some(taken),
                 () = backend.clock.sleep(ROOM_TIME_MAX) => return Ok(None),
             }
         }
+        if !is_of_several && Turns::is_large(bytes) {
+            Box::pin(backend.pace(extensions).wait(1, bytes, overdue_at)).await;
+        }
         Ok(Some(Read::Whole { newest: view.newest(), outcome: listed.load(overdue_at).await?, room }))
     };
     read.instrument(base::step("read")).await
+}
+
+/// Waits for the [pace](crate::list_pace), and once more for the client to have room: lists that went before may have taken that.
+async fn wait_to_list(
+    backend: &Backend,
+    extensions: &Extensions,
+    extent: Option<&Extent>,
+    overdue_at: Duration,
+) -> Result<(), Status> {
+    let whole = extent.filter(|extent| !LongRange::is_long(extent));
+    let (keys, bytes) = whole.map_or(USUAL_PAGE, |extent| (extent.keys, extent.bytes));
+    backend.pace(extensions).wait(keys, bytes, overdue_at).await;
+    match extensions.get::<Arc<Caller>>() {
+        Some(caller) => caller.wait_for_room(backend.clock.as_ref()).await,
+        None => Ok(()),
+    }
 }
 
 /// A read that may answer with several keys.

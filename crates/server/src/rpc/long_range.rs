@@ -41,9 +41,9 @@ pub(super) struct LongRange {
 }
 
 impl LongRange {
-    /// Measures the answer to `op`; `None` unless that is known to be long.
-    pub(super) async fn extent(view: &View, op: &RangeOp) -> Option<Extent> {
-        view.extent(op).await.filter(|extent| extent.bytes >= LONG_RANGE_BYTES_MIN)
+    /// Whether an answer is too long to be made as a whole.
+    pub(super) fn is_long(extent: &Extent) -> bool {
+        extent.bytes >= LONG_RANGE_BYTES_MIN
     }
 
     /// Reads the first piece: where the engine is away, no length is promised.

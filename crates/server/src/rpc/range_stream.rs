@@ -24,6 +24,7 @@ use crate::backend::Backend;
 use crate::clients::{Caller, Turns};
 use crate::error::EtcdError;
 use crate::failure;
+use crate::list_pace::ListPace;
 pub(super) use cursor::Cursor;
 
 /// So many pieces of one stream are read at a time, or wait for its client.
@@ -67,7 +68,8 @@ pub(super) fn pieces_from(
     extensions: Extensions,
     cursor: Cursor,
 ) -> impl Stream<Item = Result<RangeResponse, Status>> {
-    let pieces = Pieces { backend, extensions: Arc::new(extensions), cursor, begun: VecDeque::new() };
+    let pace = backend.pace(&extensions);
+    let pieces = Pieces { backend, pace, extensions: Arc::new(extensions), cursor, begun: VecDeque::new() };
     stream::try_unfold(pieces, Pieces::next)
 }
 
@@ -76,6 +78,7 @@ struct Pieces {
     backend: Arc<Backend>,
     /// Those of the call, which say whose it is.
     extensions: Arc<Extensions>,
+    pace: ListPace,
     /// Behind those that are begun.
     cursor: Cursor,
     begun: VecDeque<Begun>,
@@ -83,13 +86,16 @@ struct Pieces {
 
 impl Pieces {
     /// The next piece, if there is one, and how far the stream has come with it.
-    async fn next(self) -> Result<Option<(RangeResponse, Pieces)>, Status> {
+    async fn next(mut self) -> Result<Option<(RangeResponse, Pieces)>, Status> {
         if self.cursor.is_at_end() && self.begun.is_empty() {
             return Ok(None);
         }
         let stopped = |Cancelled| Status::from(EtcdError::Stopped);
         // That goes on also when the client stops taking: it holds a turn, and the revision.
         let in_turn = async move {
+            // Before the turns: nothing may wait between the look at the client's room and the read. It is taken to be like the last one.
+            let (keys, bytes) = self.cursor.last_piece();
+            self.pace.wait_for_piece(keys, bytes).await;
             let extensions = self.extensions.clone();
             let _turns = wait(&self.backend, &extensions, &self.cursor).await?;
             self.begin_more().await.map_err(failure::read)
@@ -142,4 +148,4 @@ async fn wait<'a>(
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -456,6 +456,32 @@ async fn calls_about_many_keys_that_end_late_are_not_answered_beyond_the_clients
     server.stop().await;
 }
 
+/// They were let in while the client had room, and have waited for their pace since.
+#[tokio::test]
+async fn lists_that_come_at_once_are_not_answered_beyond_the_clients_room() {
+    let server = TestServer::start_with(limited(|limits| limits.bytes_per_client_max = 1 << 20)).await;
+    server.put("k", &"v".repeat(200_000)).await;
+    let mut narrow = Narrow::connect(server.address, 1).await;
+    let mut streams = Vec::new();
+    for _ in 0..30 {
+        let stream = narrow.begin("POST", "/etcdserverpb.KV/Range", true).await;
+        narrow.send(DATA, 0, stream, &message_of(&all())).await;
+        streams.push(stream);
+    }
+    narrow.frames_so_far().await;
+    let end_of = |stream: u32| [&[0, 0, 0, DATA, END_STREAM][..], &stream.to_be_bytes()].concat();
+    narrow.stream.write_all(&Vec::from_iter(streams.into_iter().flat_map(end_of))).await.unwrap();
+    for _ in 0..5 {
+        while narrow.frame().await.0 != DATA {}
+    }
+    let metrics = async || server.observe("GET", "/metrics").await.2;
+    eventually(async || metrics().await.contains("orlop_lists_waiting 0\n").then_some(())).await;
+    let more = narrow.frames_so_far().await.iter().filter(|&&(kind, _)| kind == DATA).count();
+    assert!(more <= 1, "{} answers of 200 kB within 1 MiB", 5 + more);
+    drop(narrow);
+    server.stop().await;
+}
+
 /// etcd's client gives a watch up that ends with this refusal, and kube-apiserver lists everything anew.
 #[tokio::test]
 async fn streams_of_a_client_without_room_stay_open_whatever_little_it_says() {

@@ -36,6 +36,7 @@ pub(crate) struct Cursor {
     keys_found: usize,
     keys_per_piece: usize,
     bytes_per_piece: usize,
+    last_piece: (usize, usize),
 }
 
 /// A piece without its values. It holds their revision.
@@ -66,6 +67,7 @@ impl Cursor {
             keys_max: if op.limit == 0 { usize::MAX } else { op.limit },
             keys_found: 0,
             keys_per_piece: FIRST_PIECE_KEYS,
+            last_piece: (0, 0),
         }
     }
 
@@ -95,6 +97,11 @@ impl Cursor {
 
     pub(super) fn is_at_end(&self) -> bool {
         self.rest.is_none()
+    }
+
+    /// The keys and the bytes of the piece before the next; none at the start and at the end.
+    pub(super) fn last_piece(&self) -> (usize, usize) {
+        if self.is_at_end() { (0, 0) } else { self.last_piece }
     }
 
     /// The keys whose values may still be read.
@@ -140,7 +147,8 @@ impl Cursor {
             Some(rest) if self.keys_found == self.keys_max => view.count_rest(&rest).await?,
             Some(rest) => {
                 self.rest = Some(rest);
-                self.adapt(keys.bytes());
+                self.last_piece = (keys.count(), keys.bytes());
+                self.adapt();
                 return Ok(Unread { view, keys, response: RangeResponse::default() });
             }
         };
@@ -163,7 +171,8 @@ impl Cursor {
 
     /// Aims the next piece at its largest size: twice as many keys while pieces are much smaller. No piece is much larger, because
     /// it takes no further key beyond it.
-    fn adapt(&mut self, bytes: usize) {
+    fn adapt(&mut self) {
+        let (_, bytes) = self.last_piece;
         if bytes < self.bytes_per_piece / 2 {
             self.keys_per_piece = self.keys_per_piece.saturating_mul(2);
         }
