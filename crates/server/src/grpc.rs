@@ -10,6 +10,7 @@ mod request_body;
 mod response_body;
 mod services;
 pub(crate) mod timeout;
+mod watch_body;
 
 use std::future::ready;
 use std::sync::Arc;

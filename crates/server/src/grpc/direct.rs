@@ -40,6 +40,11 @@ pub(crate) fn is_direct(path: &str) -> bool {
     [TXN, RANGE, PUT, DELETE_RANGE].contains(&path)
 }
 
+/// Whether a call's messages are not compressed.
+pub(super) fn is_plain(headers: &HeaderMap) -> bool {
+    headers.get("grpc-encoding").is_none_or(|encoding| encoding == "identity")
+}
+
 impl DirectKv {
     pub(super) fn new(backend: &Arc<Backend>) -> DirectKv {
         let kv = Arc::new(KvService(backend.clone()));
@@ -50,7 +55,7 @@ impl DirectKv {
 
     /// Answers a call.
     pub(super) fn call(&self, request: Request<Body>) -> Answering<'_> {
-        let is_plain = request.headers().get("grpc-encoding").is_none_or(|encoding| encoding == "identity");
+        let is_plain = is_plain(request.headers());
         match request.uri().path() {
             TXN if is_plain => self.answer(TXN, request, |kv, request| kv.txn(request)),
             RANGE if is_plain => {
@@ -126,7 +131,7 @@ impl Answer for RangeAnswer {
     }
 }
 
-fn response_of(body: Body) -> Response<Body> {
+pub(super) fn response_of(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.headers_mut() = only(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response

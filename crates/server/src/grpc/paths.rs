@@ -18,6 +18,8 @@ const FORWARDED: [&str; 15] = [
     "/orlop.v1.Partitions/Split",
     MOVE,
 ];
+/// Its responses have a [body](super::watch_body) of their own.
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Changes keys, which may have an owner of their own.
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
@@ -87,7 +89,7 @@ mod tests {
         for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseKeepAlive"] {
             assert!(is_forwarded(path));
         }
-        let stays = ["/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch", "/orlop.peer.v1.Peer/Join"];
+        let stays = ["/etcdserverpb.KV/Range", WATCH, "/orlop.peer.v1.Peer/Join"];
         assert!(!stays.into_iter().any(is_forwarded));
     }
 }

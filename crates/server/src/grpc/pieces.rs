@@ -26,6 +26,8 @@ pub(crate) struct Offered {
 pub(crate) struct Pieces<B> {
     body: B,
     rest: Bytes,
+    /// What the body has made behind that, as far as it tells. That counts too.
+    bytes_ahead: usize,
     offered: Option<Arc<Offered>>,
 }
 
@@ -73,7 +75,7 @@ impl Drop for Piece {
 
 impl<B> Pieces<B> {
     pub(crate) fn new(body: B, offered: Option<Offered>) -> Pieces<B> {
-        Pieces { body, rest: Bytes::new(), offered: offered.map(Arc::new) }
+        Pieces { body, rest: Bytes::new(), bytes_ahead: 0, offered: offered.map(Arc::new) }
     }
 
     fn next_piece(&mut self) -> Bytes {
@@ -119,8 +121,10 @@ where
         };
         match frame.into_data() {
             Ok(data) => {
+                let ahead = usize::try_from(this.body.size_hint().lower()).unwrap_or_default();
+                let counted = std::mem::replace(&mut this.bytes_ahead, ahead);
                 if let Some(offered) = &this.offered {
-                    offered.has_made(data.len());
+                    offered.has_made((data.len() + ahead).saturating_sub(counted));
                 }
                 this.rest = data;
                 Poll::Ready(Some(Ok(Frame::data(this.next_piece()))))

@@ -98,9 +98,10 @@ impl HttpBody for ResponseBody {
         if self.stopped {
             return Poll::Ready(None);
         }
-        // Before the body: a stream that always has more would never end otherwise. Messages are whole in a frame,
-        // so that none is cut.
-        if let Some(stopping) = &mut self.stopping
+        // Before the body: a stream that always has more would never end otherwise. No message is cut: it is whole in
+        // a frame, or the body tells of its rest.
+        if self.body.size_hint().lower() == 0
+            && let Some(stopping) = &mut self.stopping
             && stopping.poll_next_unpin(context).is_ready()
         {
             self.stopped = true;

@@ -5,22 +5,28 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures_util::TryFutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use proto::codec::SmallCodec;
+use proto::etcdserverpb::WatchRequest;
 use proto::operator::checks_server::ChecksServer;
 use proto::operator::partitions_server::PartitionsServer;
 use proto::service::auth_server::AuthServer;
 use proto::service::cluster_server::ClusterServer;
 use proto::service::lease_server::LeaseServer;
 use proto::service::maintenance_server::MaintenanceServer;
-use proto::service::watch_server::WatchServer;
+use proto::service::watch_server::{Watch, WatchServer};
+use tonic::Streaming;
 use tonic::body::Body;
+use tonic::codec::Codec;
 use tonic::codegen::Service;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
-use super::direct::DirectKv;
+use super::direct::{DirectKv, is_plain, response_of};
+use super::paths::WATCH;
+use super::watch_body::WatchBody;
 use crate::backend::Backend;
 use crate::clients::AnswerRoom;
 use crate::peer::forward::CarriesOut;
@@ -38,7 +44,7 @@ pub(super) type Answering<'a> = Pin<Box<dyn Future<Output = Result<Response<Body
 /// All of them.
 pub(super) struct Services {
     kv: DirectKv,
-    watch: WatchServer<WatchService>,
+    watch: Arc<WatchService>,
     lease: LeaseServer<LeaseService>,
     maintenance: MaintenanceServer<MaintenanceService>,
     cluster: ClusterServer<ClusterService>,
@@ -55,7 +61,7 @@ impl Services {
         let unlimited = usize::MAX;
         Services {
             kv: DirectKv::new(backend),
-            watch: WatchServer::new(WatchService::new(backend.clone())).max_decoding_message_size(unlimited),
+            watch: Arc::new(WatchService::new(backend.clone())),
             lease: LeaseServer::new(LeaseService(backend.clone())).max_decoding_message_size(unlimited),
             maintenance: MaintenanceServer::new(MaintenanceService(backend.clone()))
                 .max_decoding_message_size(unlimited),
@@ -73,7 +79,11 @@ impl Services {
     pub(super) fn call(&self, service: &str, request: Request<Body>) -> Answering<'_> {
         match service {
             "etcdserverpb.KV" => self.kv.call(request),
-            "etcdserverpb.Watch" => self.watch.clone().call(request),
+            "etcdserverpb.Watch" if request.uri().path() == WATCH && is_plain(request.headers()) => {
+                Box::pin(self.watch(request).map(Ok))
+            }
+            // It has the words for what is refused.
+            "etcdserverpb.Watch" => WatchServer::from_arc(self.watch.clone()).call(request),
             "etcdserverpb.Lease" => Box::pin(self.lease.clone().call(request).map_ok(keeping_room)),
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),
             "etcdserverpb.Cluster" => self.cluster.clone().call(request),
@@ -82,6 +92,16 @@ impl Services {
             "orlop.v1.Checks" => self.checks.clone().call(request),
             "grpc.health.v1.Health" => self.health.clone().call(request),
             _ => Box::pin(self.reflection.clone().call(request)),
+        }
+    }
+
+    /// As the generated server does it, but for the [body](WatchBody).
+    async fn watch(&self, request: Request<Body>) -> Response<Body> {
+        let decoder = SmallCodec::<(), WatchRequest>::default().decoder();
+        let request = request.map(|body| Streaming::new_request(decoder, body, None, Some(usize::MAX)));
+        match self.watch.watch(tonic::Request::from_http(request)).await {
+            Ok(responses) => response_of(Body::new(WatchBody::new(responses.into_inner()))),
+            Err(status) => status.into_http(),
         }
     }
 }
@@ -130,7 +150,6 @@ fn reflection() -> tonic::service::Routes {
 mod tests {
     use base::ManualClock;
     use bytes::Bytes;
-    use futures_util::FutureExt;
     use http_body_util::Full;
     use prost::Message;
     use proto::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest};

@@ -282,7 +282,7 @@ impl Driver {
     }
 }
 
-/// Lets `next` go on while the client has room: every stream makes its own bytes of an event, and a client may have many
+/// Lets `next` go on while the client has room: every stream keeps the bytes of an event, and a client may have many
 /// streams and read none. Cancel-safe, if `next` is.
 async fn with_room<T>(next: impl Future<Output = T>, caller: Option<&Caller>, clock: &dyn Clock) -> T {
     let mut next = pin!(next);
