@@ -62,11 +62,10 @@ impl ListPacer {
 }
 
 /// What one list waits for, or the pieces of one stream.
-#[derive(Clone)]
 pub(crate) struct ListPace {
     all: Arc<ListPacer>,
     of_client: Line,
-    unpaced: Option<Arc<OwnedSemaphorePermit>>,
+    unpaced: Option<OwnedSemaphorePermit>,
 }
 
 impl ListPace {
@@ -97,7 +96,7 @@ impl ListPace {
         // Only who has waited once: short streams would hand their places on, and none would ever wait.
         if self.unpaced.is_none() && weight_of(keys, bytes).is_some() {
             self.wait(keys, bytes, Duration::MAX).await;
-            self.unpaced = self.all.unpaced.clone().try_acquire_owned().ok().map(Arc::new);
+            self.unpaced = self.all.unpaced.clone().try_acquire_owned().ok();
         }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Turns {
     page_reads: Semaphore,
     doubtful_reads: Semaphore,
     pieces_ahead: Arc<Semaphore>,
-    /// Where its lists wait to begin, with these turns in hand.
+    /// Where its lists wait to begin.
     pub(crate) lists: Line,
     /// A permit for each byte.
     large_answers: Arc<Semaphore>,

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::ManualClock;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use http::Extensions;
 use model::{Key, KeyRange, LeaseId, Op, PutLease, PutOp, PutValue, RangeOp, Txn};
@@ -16,7 +16,7 @@ use crate::backend::Backend;
 use crate::clients::Turns;
 use crate::rpc::kv::KvService;
 use crate::rpc::range_stream::pieces;
-use crate::rpc::range_stream::tests::{at_once, forgetful_at};
+use crate::rpc::range_stream::tests::{at_once, completes, forgetful_at};
 
 /// Of a list that fills a line, where the runtime has one thread.
 const WHOLE: usize = PACED_BYTES_MAX;
@@ -25,17 +25,6 @@ const WHOLE: usize = PACED_BYTES_MAX;
 fn clients(clock: &ManualClock) -> impl Iterator<Item = ListPace> + use<> {
     let pacer = ListPacer::new(Arc::new(clock.clone()));
     std::iter::repeat_with(move || pacer.pace(Line::default()))
-}
-
-/// Whether it completes, when everybody has done what there is to do.
-async fn goes_on<T>(list: &mut BoxFuture<'_, T>) -> bool {
-    for _ in 0..100 {
-        if list.now_or_never().is_some() {
-            return true;
-        }
-        yield_now().await;
-    }
-    false
 }
 
 #[tokio::test]
@@ -75,9 +64,9 @@ async fn order(names: &str) -> String {
         order.lock().push(name);
     };
     let mut lists = join_all(names.chars().map(list)).boxed();
-    assert!(!goes_on(&mut lists).await);
+    assert!(!completes(&mut lists).await);
     clock.advance(Duration::from_secs(1));
-    assert!(!goes_on(&mut lists).await);
+    assert!(!completes(&mut lists).await);
     drop(full);
     lists.await;
     order.into_inner()
@@ -107,10 +96,10 @@ async fn others_wait_a_little_for_a_list_that_does_not_get_to_run_and_not_for_on
     let mut lists = [(); 3].map(|()| pace.wait(0, WHOLE, Duration::MAX).boxed());
     assert!(lists.iter_mut().all(|list| list.now_or_never().is_none()));
     let [_not_polled, given_up, mut last] = lists;
-    assert!(!goes_on(&mut last).await);
+    assert!(!completes(&mut last).await);
     drop(given_up);
     clock.advance(BEGIN_TIME_MAX);
-    assert!(goes_on(&mut last).await);
+    assert!(completes(&mut last).await);
 }
 
 #[tokio::test]
@@ -158,7 +147,7 @@ async fn lists_of_every_kind_and_large_gets_wait_in_both_lines_and_counts_and_sm
         for other in
             [RangeRequest { keys_only: true, ..up_to("") }, RangeRequest { count_only: true, ..up_to("z") }]
         {
-            assert!(goes_on(&mut range(other)).await);
+            assert!(completes(&mut range(other)).await);
         }
         let stream = pieces(backend.clone(), extensions.clone(), RangeOp::of(KeyRange::all()), false);
         let piece = stream.skip(1).into_future().map(|(second, _)| drop(second.unwrap().unwrap()));
@@ -166,7 +155,7 @@ async fn lists_of_every_kind_and_large_gets_wait_in_both_lines_and_counts_and_sm
             (up_to("c"), up_to("z"), RangeRequest { min_mod_revision: 1, ..up_to("c") });
         let mut lists = [range(page), range(long), range(filtered), range(up_to("")), piece.boxed()];
         for list in &mut lists {
-            assert!(!goes_on(list).await);
+            assert!(!completes(list).await);
         }
         backend.metrics.server.refresh(&backend);
         assert_eq!(backend.metrics.server.lists_waiting.get(), 5);
@@ -186,7 +175,7 @@ async fn a_page_that_is_overdue_lets_those_of_other_clients_go_first() {
         order.lock().push(name);
     };
     let mut pages = join_all("abcD".chars().map(page)).boxed();
-    assert!(!goes_on(&mut pages).await);
+    assert!(!completes(&mut pages).await);
     drop(full);
     pages.await;
     assert!(order.into_inner().ends_with("bc"));

@@ -227,10 +227,15 @@ async fn what_is_read_ahead_takes_turns_of_the_client_and_a_stream_is_whole_with
     assert_eq!(keys_of(rest), Vec::from_iter(10..KEYS));
 }
 
-/// Whether the next piece comes, when everybody has done what there is to do.
+/// Whether the next piece comes.
 async fn goes_on<T>(stream: &mut BoxStream<'_, T>) -> bool {
+    completes(&mut stream.next()).await
+}
+
+/// Whether it does, when everybody has done what there is to do.
+pub(crate) async fn completes(future: &mut (impl Future + Unpin)) -> bool {
     for _ in 0..100 {
-        if stream.next().now_or_never().is_some() {
+        if future.now_or_never().is_some() {
             return true;
         }
         tokio::task::yield_now().await;
